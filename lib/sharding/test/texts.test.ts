@@ -99,7 +99,7 @@ t.test("passwords", async (test) => {
   ];
   const rest = (text: string, password: string): string =>
     JSON.stringify(statementOf(text).node, (name, value) =>
-      name === "location" || value === password ? 0 : value,
+      name.endsWith("location") || value === password ? 0 : value,
     );
   for (const [text, password] of cases) {
     test.equal(passwordOf(statementOf(text)), password);
