@@ -36,6 +36,9 @@ test("databases that were copied as files, and whose original has changed or is 
   await n1.sql("create database copy2 template changed strategy file_copy");
   await valueIn(n1, "changed", "insert into original select generate_series(1, 500)");
   await n1.sql("alter database moved set tablespace far");
+  // The record that removes the old directory comes after the commit and isn't flushed. If it reached n3 late, it would
+  // end the sessions in that database.
+  await n1.sql("insert into t values (0)");
   await untilApplied(n1, n3);
   await valueIn(n3, "changed", "select count(*) from original");
   await n3.kill9();
