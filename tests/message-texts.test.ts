@@ -36,8 +36,6 @@ const allowed: readonly string[] = [
   "firstParameter",
   // gRPC's
   "waiting for",
-  // Commander's, which gives its function for the output no code
-  "but got",
   // The prefix of the names of prepared statements
   "serverNamePrefix",
   // A label that the support bundle keeps. If it is reworded, the bundle only leaves out more.

@@ -16,8 +16,7 @@ export function rootCommand(): Command {
     .showSuggestionAfterError()
     .configureOutput({
       // Commander lists all arguments if there are too many, and a URL among them may have a password.
-      outputError: (text, write) =>
-        write(text.replace(/^(error: too many arguments.*? but got \d+):.*/s, "$1.\n")),
+      outputError: (text, write) => write(text.replace(/^(error: too many arguments[^:]*):.*/s, "$1.\n")),
     })
     .showHelpAfterError(
       '("quorate --help-all" lists the commands, and "quorate COMMAND --help" explains one)',

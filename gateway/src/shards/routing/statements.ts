@@ -213,7 +213,7 @@ export class Texts {
     return this.#keep(text, statements);
   }
 
-  /** Also undefined while the parser is being replaced. */
+  /** Undefined: it can't be parsed. */
   statementsNow(text: string): readonly Parsed[] | undefined {
     const known = this.#known.get(text);
     if (known !== undefined) {
