@@ -105,12 +105,17 @@ export class RepositoryView {
     });
   }
 
+  /** What was seen is reported until the read has ended, because metrics and other shards take no report for no backup. */
   async look(): Promise<void> {
     this.#expired = false;
-    this.#seenAtMs = null;
-    const info = await this.#options.pgbackrest.info({ niceness: backgroundNiceness });
-    const history = (await this.#options.history?.()) ?? [];
-    this.#info = info.kind === "ok" ? { ...info, backups: ofPresentHistory(info.backups, history) } : info;
+    try {
+      const info = await this.#options.pgbackrest.info({ niceness: backgroundNiceness });
+      const history = (await this.#options.history?.()) ?? [];
+      this.#info = info.kind === "ok" ? { ...info, backups: ofPresentHistory(info.backups, history) } : info;
+    } catch (error) {
+      this.outdate();
+      throw error;
+    }
     this.#seenAtMs = this.#options.clock();
     const { seenFile } = this.#options;
     if (this.#info.kind === "ok" && !(await this.#hasSeenBackups())) {

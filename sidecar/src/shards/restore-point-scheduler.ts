@@ -196,6 +196,7 @@ export class RestorePointScheduler {
     const point = { ...made, places: Object.fromEntries(places) };
     await lister.list(point);
     this.#note(point);
+    this.#problem = null;
     await Promise.allSettled(
       names.filter((shard) => shard !== home).map((shard) => shards.list(shard, made)),
     );

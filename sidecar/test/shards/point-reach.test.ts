@@ -90,11 +90,14 @@ t.test("what the leader has seen is not listed again", async (t) => {
   );
 });
 
-/** `s2`: what the leader of that shard answers. */
-function schedulerWith(s2: () => object, signal = new AbortController().signal) {
+/** `s2` and `s1`: what the leaders of those shards answer. */
+function schedulerWith(s2: () => object, signal = new AbortController().signal, s1 = {}) {
   const whole = { node: "n1", newest: "F", gap: "", place: "{}", missing: "" };
   const others = { ask: async () => ({ ...whole, ...s2() }) };
-  const shards = new ShardLeaders({ cluster: "s1" } as never, others as never, async () => whole);
+  const shards = new ShardLeaders({ cluster: "s1" } as never, others as never, async () => ({
+    ...whole,
+    ...s1,
+  }));
   const points: Point[] = [];
   const lister = { list: async (each: Point) => void points.push(each) } as never;
   const isAlone = () => false;
@@ -178,6 +181,14 @@ t.test("a point counts when a segment that was left out has arrived", async (t) 
   const { scheduler, points } = schedulerWith(() => ({ missing: asked++ === 0 ? segment(255) : "" }));
   await scheduler.keep(point);
   t.same([points.length, scheduler.state.newest?.name], [1, point.name]);
+});
+
+t.test("a point that a command has made ends the problem of the last turn", async (t) => {
+  const { scheduler } = schedulerWith(() => ({}), undefined, { newest: "" });
+  await t.rejects(scheduler.turn());
+  t.match(scheduler.state.problem, /s1 has no backup yet/);
+  await scheduler.keep(point);
+  t.has(scheduler.state, { newest: { name: point.name }, problem: null });
 });
 
 t.test(
