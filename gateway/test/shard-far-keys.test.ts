@@ -4,7 +4,7 @@ import { wire } from "./lib/raw-client.ts";
 import { bound, startTwins } from "./lib/twins.ts";
 
 test("far foreign keys", async (t) => {
-  const { same, errorsOf, client, servers } = await startTwins(t);
+  const { same, answersTo, sharded, plain, errorsOf, client, servers } = await startTwins(t);
   const own = await client();
   t.teardown(() => own.end());
 
@@ -320,7 +320,68 @@ test("far foreign keys", async (t) => {
       ],
       3,
     );
-    t.match(await errorsOf("alter table events detach partition events_more"), /0A000/);
+  });
+
+  await t.test("a parent's partition is detached only if no shard has a child of its rows", async (t) => {
+    await same(t, [
+      `create table shows (org int not null, id int primary key) partition by range (id);
+       create table shows_old partition of shows for values from (0) to (20000) partition by range (id);
+       create table shows_oldest (gone int, id int not null, org int not null); alter table shows_oldest drop gone;
+       create table shows_new partition of shows default; create table tickets (org int not null, show bigint)`,
+    ]);
+    await place(...["shows", "shows_oldest", "tickets"].map((table) => `shard_table('${table}', 'org')`));
+    const detach = "alter table shows detach partition shows_old";
+    const detaches = [
+      detach,
+      "alter table shows_old detach partition shows_oldest",
+      `do $$ begin ${detach}; end $$`,
+      `${detach}; drop table shows_old`,
+      `begin isolation level repeatable read; ${detach}`,
+    ];
+    // Only PostgreSQL's own message names the partition.
+    const isRefused = async (step: string): Promise<void> => {
+      for (const answer of await answersTo(step)) {
+        t.match(answer.join(), /23503.*=\(19999\) is still referenced from table "tickets"/, step);
+      }
+      await Promise.all([sharded("rollback"), plain("rollback")]);
+    };
+    await same(t, [
+      "alter table shows_old attach partition shows_oldest for values from (0) to (20000)",
+      "insert into shows select n % 6 + 1, n from generate_series(1, 20010) n",
+    ]);
+    for (const validity of ["not valid", ""]) {
+      await same(t, [
+        "insert into tickets select n, 20001 from generate_series(1, 6) n",
+        "insert into tickets select n, 19999 from generate_series(1, 6) n",
+        // Under a key that is NOT VALID, a child may have no parent at all.
+        ...(validity === "" ? [] : ["insert into tickets values (1, 0)"]),
+        `alter table tickets add constraint show foreign key (show) references shows on delete cascade ${validity}`,
+      ]);
+      t.same(await farKeysOf("tickets"), validity === "" ? ["show"] : []);
+      for (const org of keys) {
+        const others = `delete from tickets where show = 19999 and org <> ${org}`;
+        await isRefused(`begin; ${others}; ${detach}`);
+      }
+      await same(t, ["delete from tickets where show = 19999 and org <> 1"]);
+      for (const step of detaches) {
+        await isRefused(step);
+      }
+      await same(t, ["delete from tickets where show = 19999"]);
+      for (const step of detaches) {
+        await same(t, [
+          step.startsWith("begin") ? step : `begin; ${step}`,
+          "select count(*) from shows",
+          "rollback",
+        ]);
+      }
+      await same(t, [
+        detach,
+        "select count(*) from shows_old",
+        ...all("tickets"),
+        "alter table shows attach partition shows_old for values from (0) to (20000)",
+        "alter table tickets drop constraint show; truncate tickets",
+      ]);
+    }
   });
 
   await t.test("what can't be far is refused", async (t) => {

@@ -12,16 +12,19 @@
  *						reference table runs only later, on one copy after the other.
  *	NO ACTION			It runs only later, because another shard may have a new parent.
  *	a validation		The rows without a parent here are checked later.
+ *	DETACH PARTITION	It runs here.  The partition's rows are checked later, as for NO ACTION.
  *
  * moment.c says how much later.  The parent of a near key is treated in the same way while that key is NOT VALID,
  * or while a change of a key may have left its children on another shard (shipping/parted.c).
  *
- * Runs in all backends of a shard.  No locks.
+ * Runs in all backends of a shard.  Locks: AccessShareLock on a partition that is detached.
  *
  *-------------------------------------------------------------------------
  */
 #include "quorate.h"
 
+#include "access/table.h"
+#include "catalog/pg_inherits.h"
 #include "executor/executor.h"
 #include "executor/spi.h"
 #include "miscadmin.h"
@@ -195,20 +198,46 @@ validate(Oid constraint, SPIPlanPtr plan)
 	return true;
 }
 
-/* DETACH PARTITION looks for children only here. */
+/* Queues the rows of a table without partitions as parents that are gone.  Its columns may have other numbers than the parent's. */
+static void
+queue_lost_parents(const ForeignKey *key, Relation table)
+{
+	AttrNumber	columns[INDEX_MAX_KEYS];
+	RowScan		scan;
+
+	for (int i = 0; i < key->count; i++)
+		columns[i] = get_attnum(RelationGetRelid(table), get_attname(key->form->confrelid, key->referenced[i], false));
+	scan = shard_begin_rows(table);
+	while (shard_next_row(&scan))
+	{
+		Datum		values[INDEX_MAX_KEYS];
+		bool		is_null = false;
+
+		for (int i = 0; i < key->count && !is_null; i++)
+			values[i] = slot_getattr(scan.row, columns[i], &is_null);
+		if (!is_null)
+			(void) shard_queue_far(key, DUTY_NO_ACTION, values, NULL);
+	}
+	shard_end_rows(&scan);
+}
+
+/* DETACH PARTITION looks for children only here.  The partition's own constraint is about to go, so the declared one takes the work. */
 static void
 before_detach(Oid constraint)
 {
-	Form_pg_constraint form = shard_is_far(constraint) ? shard_read_foreign_key(constraint)->form : NULL;
+	ForeignKey *key = is_shard() ? shard_read_foreign_key(shard_declared_key(constraint)->oid) : NULL;
 
-	if (form != NULL && !shard_has_all_rows(form->conrelid) &&
-		shard_rows_of(form->confrelid).kind != ROWS_REFERENCE && !shard_is_empty(form->confrelid))
-		ereport(ERROR,
-				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-				 errmsg("cannot detach \"%s\" while it has rows, because a far foreign key of \"%s\" refers to it",
-						get_rel_name(form->confrelid), get_rel_name(form->conrelid)),
-				 errhint("Delete its rows first. Or drop the foreign key, and add it again afterwards."),
-				 shard_note_refusal()));
+	if (key == NULL || !shard_may_have_far_children(key->form->oid) || shard_has_all_rows(key->form->conrelid) ||
+		shard_rows_of(key->form->confrelid).kind == ROWS_REFERENCE)
+		return;
+	foreach_oid(member, find_all_inheritors(shard_read_foreign_key(constraint)->form->confrelid, AccessShareLock, NULL))
+	{
+		Relation	table = table_open(member, NoLock);
+
+		if (table->rd_rel->relkind == RELKIND_RELATION)
+			queue_lost_parents(key, table);
+		table_close(table, NoLock);
+	}
 }
 
 /*
