@@ -85,8 +85,16 @@ t.test("the leader's data directory is deleted", async (t) => {
   renameSync(`${data}.moved`, data);
   t.equal((await untilWell()).nodes.find(({ id }) => id === leader)?.pid, postmaster);
 
+  // PostgreSQL ends by itself if it happens to miss a file first, so the postmaster waits until the sidecar has looked.
+  const logged = cluster.log(leader, "postgres").length;
+  sendSignal(postmaster, "SIGSTOP");
   rmSync(data, { recursive: true, maxRetries: 20 });
+  await poll(() => cluster.log(leader, "sidecar").includes("postmaster.pid was deleted"), {
+    what: "the sidecar to notice the deletion",
+    timeoutMs: limits.timeoutMs,
+  });
+  sendSignal(postmaster, "SIGCONT");
   t.not((await untilWell([postmaster])).leader, leader);
-  t.match(cluster.log(leader, "sidecar"), /postmaster.pid was deleted/);
+  t.match(cluster.log(leader, "postgres").slice(logged), /received immediate shutdown request/);
   t.same(await sql("select n from kept"), [{ n: 2 }]);
 });
