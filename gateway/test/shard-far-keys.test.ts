@@ -335,6 +335,12 @@ test("far foreign keys", async (t) => {
       detach,
       "alter table shows_old detach partition shows_oldest",
       `do $$ begin ${detach}; end $$`,
+      `do $$ begin ${detach}; alter table tickets drop constraint show; drop table shows_old; end $$`,
+      `do $$ declare old regclass; begin
+         for old in select inhrelid from pg_inherits where inhrelid = 'shows_old'::regclass loop
+           execute format('alter table shows DETACH partition %s', old); execute 'drop table tickets';
+         end loop;
+       end $$`,
       `${detach}; drop table shows_old`,
       `begin isolation level repeatable read; ${detach}`,
     ];
@@ -381,6 +387,29 @@ test("far foreign keys", async (t) => {
         "alter table shows attach partition shows_old for values from (0) to (20000)",
         "alter table tickets drop constraint show; truncate tickets",
       ]);
+    }
+    await Promise.all(servers.map((server) => server.sql("grant set on parameter quorate.calls to app")));
+    t.equal(await errorsOf("set quorate.calls = off"), "");
+    await same(t, [`do $$ begin ${detach}; execute 'drop table shows_old'; end $$`, ...all("shows")]);
+    t.equal(await errorsOf("reset quorate.calls"), "");
+  });
+
+  await t.test("a detached partition may have children of its own rows", async (t) => {
+    await same(t, [
+      `create table acts (org int not null, id int primary key, after int) partition by range (id);
+       create table acts_old partition of acts for values from (0) to (100) partition by range (id);
+       create table acts_oldest partition of acts_old default; create table acts_new partition of acts default`,
+    ]);
+    await place("shard_table('acts', 'org')");
+    await same(t, [
+      "insert into acts values (1, 1, null), (1, 100, null), (2, 2, 1), (3, 3, 100)",
+      "alter table acts add foreign key (after) references acts",
+    ]);
+    for (const detach of ["acts detach partition acts_old", "acts_old detach partition acts_oldest"]) {
+      for (const answer of await answersTo(`alter table ${detach}`)) {
+        t.match(answer.join(), /23503.*=\(1\) is still referenced/, detach);
+      }
+      await same(t, undone("delete from acts where id = 2", `alter table ${detach}`, ...all("acts")));
     }
   });
 

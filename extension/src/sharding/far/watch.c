@@ -221,21 +221,41 @@ queue_lost_parents(const ForeignKey *key, Relation table)
 	shard_end_rows(&scan);
 }
 
-/* DETACH PARTITION looks for children only here.  The partition's own constraint is about to go, so the declared one takes the work. */
+/* If the table refers to itself, its detached partition takes children along, and keeps a foreign key of its own for them. */
+static List *
+keys_after_detach(ForeignKey *key, Oid partition)
+{
+	Relation	table = table_open(partition, NoLock);
+	List	   *keys = list_make1(key);
+
+	foreach_node(ForeignKeyCacheInfo, own, copyObject(RelationGetFKeyList(table)))
+	{
+		if (own->conoid != key->form->oid && own->confrelid == key->form->confrelid && shard_declared_key(own->conoid)->oid == key->form->oid)
+			keys = lappend(keys, shard_read_foreign_key(own->conoid));
+	}
+	table_close(table, NoLock);
+	return keys;
+}
+
+/* DETACH PARTITION looks for children only here.  The constraint that refers to the partition is about to go, so the declared one takes the work. */
 static void
 before_detach(Oid constraint)
 {
 	ForeignKey *key = is_shard() ? shard_read_foreign_key(shard_declared_key(constraint)->oid) : NULL;
+	Oid			partition;
+	List	   *keys;
 
 	if (key == NULL || !shard_may_have_far_children(key->form->oid) || shard_has_all_rows(key->form->conrelid) ||
 		shard_rows_of(key->form->confrelid).kind == ROWS_REFERENCE)
 		return;
-	foreach_oid(member, find_all_inheritors(shard_read_foreign_key(constraint)->form->confrelid, AccessShareLock, NULL))
+	partition = shard_read_foreign_key(constraint)->form->confrelid;
+	keys = keys_after_detach(key, partition);
+	foreach_oid(member, find_all_inheritors(partition, AccessShareLock, NULL))
 	{
 		Relation	table = table_open(member, NoLock);
 
-		if (table->rd_rel->relkind == RELKIND_RELATION)
-			queue_lost_parents(key, table);
+		foreach_ptr(ForeignKey, each, table->rd_rel->relkind == RELKIND_RELATION ? keys : NIL)
+			queue_lost_parents(each, table);
 		table_close(table, NoLock);
 	}
 }

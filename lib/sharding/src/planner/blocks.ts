@@ -10,6 +10,9 @@ const defining = /^(create|alter|drop|comment|grant|revoke)$/;
 /** It would be done once on each shard. */
 const working = /^(insert|update|delete|merge|with|copy|truncate|call|perform|notify|listen)$/;
 
+/** Also in strings. Other shards may have children of the partition's rows, which must be found before the next statement. */
+const detaches = /\bdetach\b/i;
+
 /** Also in strings. A name that a block computes begins with a percent sign or a quote. */
 const readNames = /\b(?:from|join)\s+(?:only\s+)?(?:[\w"]+\.)?("[^"]+"|\w+|[%'])/gi;
 const calledNames = /(\w+)\s*\(/g;
@@ -94,7 +97,11 @@ export function planBlock({ args = [] }: DoStmt, setting: Setting): ShardPlan {
   if (isTemporary || !needsAll || has(/^(commit|rollback)$/)) {
     return { kind: "place", at: setting.map.home };
   }
-  const isLed = works || mayReadRows(body, setting) || catchesErrorsOfRows(tokens.map(({ value }) => value));
+  const isLed =
+    works ||
+    mayReadRows(body, setting) ||
+    detaches.test(body) ||
+    catchesErrorsOfRows(tokens.map(({ value }) => value));
   const block = { works, namesCopies: works && namesCopies(body, setting) };
   return {
     kind: "everywhere",
