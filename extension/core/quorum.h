@@ -239,8 +239,19 @@ extern void QuorumEvaluate(void);
  * candidate needs one of them, and had not got it when T was sent.
  */
 
-/* Microseconds of a clock that runs also while the machine is suspended. */
+/*
+ * Microseconds of a clock that runs also while the machine is suspended, and
+ * that nobody sets.  A timer by the time of day would stand still for as long
+ * as that is set back.
+ */
 extern uint64 QuorumClock(void);
+
+/* Have that many milliseconds passed since QuorumClock() was "since"? */
+static inline bool
+QuorumElapsed(uint64 since, uint64 ms)
+{
+	return QuorumClock() - since >= ms * 1000;
+}
 
 /*
  * The latest time for which this server's leadership is proven: 0 if it

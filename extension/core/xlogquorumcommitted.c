@@ -92,6 +92,12 @@ last_record_is_committed(XLogRecPtr end, TimeLineID tli)
 		whole = end + 1;		/* look again as soon as there is a page */
 	if (visible >= whole)
 		return true;
+
+	/*
+	 * What isn't flushed can't be committed, and on an idle server nobody else
+	 * flushes the records of a transaction that is open or has failed.
+	 */
+	XLogSetAsyncXactLSN(GetXLogInsertEndRecPtr());
 	QuorumWakeArchiverAt(whole);
 	return false;
 }

@@ -88,3 +88,30 @@ test("what the quorum has only the beginning of", async (t) => {
   }
   t.ok(await archived(segmentName(start)), "and all of it is archived when all of it is committed");
 });
+
+test("a closed segment doesn't wait for WAL behind it that nobody flushes", async (t) => {
+  const cluster = await threeNodes(t, majority, [
+    "archive_mode = on",
+    "archive_command = 'true'",
+    "autovacuum = off",
+  ]);
+  const n1 = cluster.node("n1");
+  // Its next snapshot of the running transactions would flush everything.
+  sendSignal(await n1.untilChild(/background writer/), "SIGSTOP");
+  const archiver = await n1.untilChild(/archiver/);
+  const client = await n1.connect();
+  const endings = { "is open": "", "has failed": "rollback" };
+  for (const [what, ending] of Object.entries(endings)) {
+    await n1.sql("insert into t values (1)");
+    sendSignal(archiver, "SIGSTOP");
+    const closed = await n1.value("select pg_walfile_name(pg_switch_wal() - 1)");
+    await client.query(`begin; select pg_logical_emit_message(false, 'a', 'b'); ${ending}`);
+    t.equal(await n1.value("select pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn()"), "t");
+    sendSignal(archiver, "SIGCONT");
+    await t.resolves(
+      n1.untilValue("select last_archived_wal from pg_stat_archiver", closed ?? ""),
+      `behind it is a transaction that ${what}`,
+    );
+    await client.query("rollback");
+  }
+});

@@ -15,7 +15,6 @@
 #include "mb/pg_wchar.h"
 #include "utils/fmgrprotos.h"
 #include "utils/memutils.h"
-#include "utils/timestamp.h"
 
 #include "clients/clients.h"
 #include "quorum/quorum.h"
@@ -63,7 +62,7 @@ command_step(Operation *op)
 				return true;
 			break;
 	}
-	if (op->deadline != 0 && GetCurrentTimestamp() >= op->deadline)
+	if (op->deadline != 0 && QuorumClock() >= op->deadline)
 	{
 		if (op->kind == OP_QUIESCE)
 		{

@@ -19,7 +19,6 @@
 #include "miscadmin.h"
 #include "replication/walsender.h"
 #include "storage/lock.h"
-#include "utils/timestamp.h"
 
 #include "quorum/quorum.h"
 
@@ -89,8 +88,7 @@ begin_election(Operation *op)
 	/* A candidate must not find out after its election that its data is no database yet. */
 	if (!quorate_reached_consistency())
 	{
-		if (!TimestampDifferenceExceeds(op->started, GetCurrentTimestamp(),
-										CONSISTENCY_TIMEOUT_MS))
+		if (!QuorumElapsed(op->started, CONSISTENCY_TIMEOUT_MS))
 			return false;
 		respond_error(op->client, op->id, "not_consistent",
 					  "this node has not reached a consistent state yet");

@@ -42,7 +42,6 @@
 #include "storage/proc.h"
 #include "utils/guc.h"
 #include "utils/memutils.h"
-#include "utils/timestamp.h"
 #include "utils/wait_event.h"
 
 #include "quorum/quorum.h"
@@ -332,7 +331,7 @@ client_read(Client *client)
 static void
 send_events(void)
 {
-	TimestampTz now = 0;
+	uint64		now = 0;
 	uint64		signature = 0;
 	StringInfoData line;
 
@@ -345,11 +344,11 @@ send_events(void)
 			continue;
 		if (now == 0)
 		{
-			now = GetCurrentTimestamp();
+			now = QuorumClock();
 			signature = quorate_status_signature(stopping);
 		}
 		if (client->last_event != 0 && signature == client->last_signature &&
-			!TimestampDifferenceExceeds(client->last_event, now, client->interval_ms))
+			!QuorumElapsed(client->last_event, client->interval_ms))
 			continue;
 		client_write(client);
 		if (client->sent < client->out.len)

@@ -11,7 +11,6 @@
 
 #include "quorate.h"
 
-#include "datatype/timestamp.h"
 #include "lib/ilist.h"
 
 #define CONTROL_MAX_LINE	(1024 * 1024)	/* of a request */
@@ -31,7 +30,7 @@ typedef struct Client
 	bool		quiesces;		/* asked for it: its end is the end of it */
 	bool		watching;
 	int			interval_ms;
-	TimestampTz last_event;
+	uint64		last_event;		/* by QuorumClock() */
 	uint64		last_signature;
 } Client;
 
@@ -46,7 +45,7 @@ extern long command_poll_ms(void);
 /* ruleset_leader.c */
 extern void ruleset_set_pending(uint32 term, uint64 version, const char *rule, const char *text);
 extern void ruleset_step(void);
-extern bool ruleset_in_progress(TimestampTz *since);
+extern bool ruleset_in_progress(uint64 *since);
 
 /* hung_disk.c */
 extern void hung_disk_install(void);

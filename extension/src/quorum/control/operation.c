@@ -11,7 +11,6 @@
 #include "quorum/control/operation.h"
 
 #include "utils/memutils.h"
-#include "utils/timestamp.h"
 
 #include "quorum/quorum.h"
 
@@ -31,9 +30,9 @@ start_operation(Request *request, OpKind kind, uint32 term, uint64 timeout_ms)
 	op->id = pstrdup(request->id);
 	op->kind = kind;
 	op->term = term;
-	op->started = GetCurrentTimestamp();
+	op->started = QuorumClock();
 	if (timeout_ms > 0)
-		op->deadline = TimestampTzPlusMilliseconds(op->started, timeout_ms);
+		op->deadline = op->started + timeout_ms * 1000;
 	op->client->nops++;
 	dlist_push_tail(&operations, &op->node);
 	MemoryContextSwitchTo(old);
@@ -73,8 +72,7 @@ command_forget_client(Client *client)
 long
 command_poll_ms(void)
 {
-	TimestampTz now;
-	TimestampTz since;
+	uint64		since;
 	bool		in_progress = ruleset_in_progress(&since);
 	long		poll;
 	dlist_iter	iter;
@@ -85,14 +83,13 @@ command_poll_ms(void)
 		return -1;
 
 	poll = SLOW_POLL_MS;
-	now = GetCurrentTimestamp();
-	if (in_progress && !TimestampDifferenceExceeds(since, now, FAST_POLL_FOR_MS))
+	if (in_progress && !QuorumElapsed(since, FAST_POLL_FOR_MS))
 		poll = FAST_POLL_MS;
 	dlist_foreach(iter, &operations)
 	{
 		Operation  *op = dlist_container(Operation, node, iter.cur);
 
-		if (!TimestampDifferenceExceeds(op->started, now, FAST_POLL_FOR_MS))
+		if (!QuorumElapsed(op->started, FAST_POLL_FOR_MS))
 			poll = FAST_POLL_MS;
 	}
 	return poll;

@@ -33,8 +33,8 @@ typedef struct Operation
 	XLogRecPtr	target;			/* fetch */
 	uint64		version;		/* ruleset */
 	bool		begun;			/* elect: the core knows of it */
-	TimestampTz started;
-	TimestampTz deadline;		/* 0: none */
+	uint64		started;		/* by QuorumClock() */
+	uint64		deadline;		/* likewise; 0: none */
 } Operation;
 
 /* operation.c */

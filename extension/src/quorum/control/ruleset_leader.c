@@ -24,13 +24,12 @@
 #include "storage/proc.h"
 #include "storage/sinvaladt.h"
 #include "storage/standby.h"
-#include "utils/timestamp.h"
 
 #include "quorum/quorum.h"
 
 /* Is there a ruleset record for whose sake we hold up checkpoints? */
 static bool holding_checkpoints = false;
-static TimestampTz holding_since = 0;
+static uint64 holding_since = 0;
 
 /* QuorumClock() when we last wrote a ruleset, as each term begins with one */
 static uint64 written_at = 0;
@@ -66,7 +65,7 @@ hold_checkpoints(bool hold)
 		return;
 	if (hold)
 	{
-		holding_since = GetCurrentTimestamp();
+		holding_since = QuorumClock();
 		MyProc->vxid.lxid = GetNextLocalTransactionId();
 		pg_memory_barrier();
 		MyProc->delayChkptFlags |= DELAY_CHKPT_START;
@@ -227,7 +226,7 @@ ruleset_step(void)
  * since when.
  */
 bool
-ruleset_in_progress(TimestampTz *since)
+ruleset_in_progress(uint64 *since)
 {
 	*since = holding_since;
 	return holding_checkpoints;
