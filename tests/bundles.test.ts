@@ -294,7 +294,8 @@ t.test("a source must have the pinned checksum", async (t) => {
     sha256: await sha256Of(path.join(folder, file)),
     debian: `h/hello/hello_${version}.orig.tar.gz`,
   });
-  const releases = [await release("2", "v2.tar.gz"), await release("1", "any name.tgz")];
+  const warning = "hello 1 has known faults.";
+  const releases = [await release("2", "v2.tar.gz"), { ...(await release("1", "any name.tgz")), warning }];
   const entry = { ...catalogue[0], name: "hello", releases } as CatalogueEntry;
   const found = async () => (await ensureExtensionSource(entry, major, silent)).release.version;
   // Without apt-get on the path there is no mirror to ask.
@@ -315,4 +316,5 @@ t.test("a source must have the pinned checksum", async (t) => {
     code: "no_extension_source",
     message: `hello_2.orig.tar.gz (sha256 ${releases[0]?.sha256})`,
   });
+  await t.rejects(found(), { message: warning }, "whoever is asked to get a faulty release is told so");
 });

@@ -135,6 +135,7 @@ export async function ensureExtensionSource(
     report.push(
       `${path.basename(release.debian)} (sha256 ${release.sha256})`,
       ...refusals.map((refusal) => `  - ${refusal}`),
+      ...(release.warning === undefined ? [] : [`  WARNING: ${release.warning}`]),
     );
   }
   throw commonErrors.error(
@@ -142,7 +143,7 @@ export async function ensureExtensionSource(
     [
       `No source of ${entry.name} for PostgreSQL ${major} was found. These were looked for:`,
       ...report,
-      "Put one of them into a folder, set QUORATE_SOURCE_DIR to that folder, and try again.",
+      "Put one of them into a folder, set QUORATE_SOURCE_DIR to that folder, and try again. That needs a compiler.",
       "You can also add the extension from a .deb or from a source directory.",
     ].join("\n"),
   );
