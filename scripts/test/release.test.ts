@@ -17,9 +17,10 @@ import { silent } from "@quorate/config/internal/progress.ts";
 import { type Manifest, mismatchOf, thisHost } from "@quorate/config/internal/release-manifest.ts";
 import { type Test, test } from "tap";
 import { launcherOf } from "../lib/release/archive.ts";
-import { packagesIn } from "../lib/release/debian-sources.ts";
+import { missedUpdates, packagesIn } from "../lib/release/debian-sources.ts";
 import { writeRelease } from "../lib/release/directory.ts";
 import { addExtensions } from "../lib/release/extensions.ts";
+import { faultsOfPostgres } from "../lib/release/installation.ts";
 import { provenanceOf, stateOf } from "../lib/release/provenance.ts";
 import { sbomText } from "../lib/release/sbom.ts";
 import { repoRoot } from "../lib/repo.ts";
@@ -336,17 +337,29 @@ test("a release that is being written inside the clone doesn't count as a change
   });
 });
 
-test("the known faults of a release say where those of its PostgreSQL are", async (t) => {
+test("a library that the archive copies is a known fault while Debian has a newer one", async (t) => {
+  const policy = (candidate: string) =>
+    `libssl3:\n  Installed: 3.0.19-1\n  Candidate: ${candidate}\n  Version table:\n`;
+  t.match(missedUpdates("libssl3", policy("3.0.22-1")), [
+    /libssl3 is version 3\.0\.19-1, but Debian has 3\.0\.22-1/,
+  ]);
+  t.same(missedUpdates("libssl3", policy("3.0.19-1")), []);
+  t.throws(() => missedUpdates("libssl3", ""), /doesn't say/);
+});
+
+test("the known faults of a release name the PostgreSQL that lacks security fixes", async (t) => {
   const place = makePlace(t);
   const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [] };
   await writeRelease(`${place}/1.0.0`, label, async (out) => {
     writeFiles(out, { "q.tar.gz": "archive" });
-    return [
-      { file: `${out}/q.tar.gz`, description: "It.", components: [{ name: "PostgreSQL", version: "18.6" }] },
-    ];
+    const components = [];
+    for (const version of ["17.12", "18.6"]) {
+      components.push({ name: "PostgreSQL", version, warnings: await faultsOfPostgres(repoRoot, version) });
+    }
+    return [{ file: `${out}/q.tar.gz`, description: "It.", components }];
   });
   const contents = fs.readFileSync(`${place}/1.0.0/CONTENTS.md`, "utf8");
-  t.match(contents, /## Known faults\n\n- .*PostgreSQL.*docs\/security\.md/);
+  t.match(contents, /## Known faults\n\n- PostgreSQL 18\.6 lacks the security fixes.*--major 17.*\n\n## /);
 });
 
 test("the reason for leaving out an extension says how a cluster gets it for the first time", async (t) => {

@@ -15,6 +15,19 @@ export const fromSource = (name: string, version: string): Pick<Component, "sour
   purl: `${packageUrl("deb", `debian/${name}`, version)}?arch=source`,
 });
 
+/** `policy` is what `apt-cache policy` prints for a package of which the archive has a copy. Pure. */
+export function missedUpdates(name: string, policy: string): string[] {
+  const [, installed, candidate] = /^ +Installed: (\S+)\n +Candidate: (\S+)$/m.exec(policy) ?? [];
+  if (installed === undefined) {
+    throw new Error(`apt-cache doesn't say which version of ${name} is the newest: ${policy}`);
+  }
+  return candidate === installed || candidate === "(none)"
+    ? []
+    : [
+        `The archive's copy of ${name} is version ${installed}, but Debian has ${candidate}, so it may lack security fixes.`,
+      ];
+}
+
 /** The changelog of libgcc-s1 is in a package that a private root doesn't have. GCC's version is in that one's name. */
 async function withoutChangelog(name: string, directory: string): Promise<Component> {
   const [, source, version] = /^(gcc-(\d+))-base$/.exec(await readlink(directory).catch(() => "")) ?? [];

@@ -31,10 +31,6 @@ const offerOfSource = [
   "",
 ];
 
-/** Without this line, a list of the extensions' faults would suggest that the other programs have none. */
-const faultsOfPostgres =
-  '- An included PostgreSQL can lack security fixes. Before you choose a major version, read "Security fixes" in the manual\'s `docs/security.md`, which names the affected version.';
-
 function contentsText(label: Label, files: readonly (Artifact & { readonly bytes: number })[]): string {
   const { version, commit, objections, notRun } = label;
   const size = (bytes: number) =>
@@ -77,7 +73,7 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
       notRun.map((each) => `- ${each}`),
     ),
     ...section("What is left out", [...omissions]),
-    ...section("Known faults", [...(components.size === 0 ? [] : [faultsOfPostgres]), ...warnings]),
+    ...section("Known faults", [...warnings]),
     ...(components.size === 0
       ? []
       : ["", "## Included software", "", "| name | version | licence |", "|---|---|---|", ...components]),

@@ -58,6 +58,15 @@ function addNativeTransport(root: string): Promise<string> {
   return call(root, path.join(root, pinnedNode), "--input-type=commonjs", "--eval", script);
 }
 
+/** Asks the packaged programs, so that the list of contents says the same as `quorate doctor`. */
+export async function faultsOfPostgres(root: string, version: string): Promise<string[]> {
+  const script = `
+    const { securityWarnings } = require("./lib/control/src/status/postgres-security.ts");
+    console.log(JSON.stringify(securityWarnings([process.argv[1]])));`;
+  const node = path.join(root, pinnedNode);
+  return JSON.parse(await call(root, node, "--input-type=commonjs", "--eval", script, version));
+}
+
 async function addPgbackrest(root: string): Promise<Component[]> {
   const { command, version } = await ensurePgbackrest({ privateOnly: true });
   const own = path.join(root, "pgbackrest/root");
@@ -112,7 +121,8 @@ export async function addInstallation(
     await copy(path.join(build.sourceTree, "COPYRIGHT"), path.join(target, "COPYRIGHT"));
     postgres[major] = build.version;
     const cpe = cpeOf("postgresql", "postgresql", build.version);
-    components.push({ name: "PostgreSQL", version: build.version, license: "PostgreSQL", cpe });
+    const warnings = await faultsOfPostgres(root, build.version);
+    components.push({ name: "PostgreSQL", version: build.version, license: "PostgreSQL", cpe, warnings });
     if (edition.extensions) {
       const added = await addExtensions(target, verified, { prefix: build.prefix, progress });
       components.push(...added.components);

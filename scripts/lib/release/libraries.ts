@@ -7,7 +7,7 @@ import { copyFile, mkdir, realpath, symlink, writeFile } from "node:fs/promises"
 import path from "node:path";
 import type { Component } from "@quorate/config/internal/release-manifest.ts";
 import { call, copy } from "../deb-files.ts";
-import { fromSource } from "./debian-sources.ts";
+import { fromSource, missedUpdates } from "./debian-sources.ts";
 import { debianLibraries, osRelease } from "./part.ts";
 
 /**
@@ -80,7 +80,9 @@ async function addLicense(file: string, licenses: string): Promise<Component> {
   const found = fromSource(source, sourceVersion);
   // Which version has a fix depends on the release of the distribution.
   const distro = `${await osRelease("ID")}-${await osRelease("VERSION_ID")}`;
-  return { name: `${name} (Debian)`, version, ...found, purl: `${found.purl}&distro=${distro}` };
+  const purl = `${found.purl}&distro=${distro}`;
+  const warnings = missedUpdates(name, await call("/", "env", "LC_ALL=C", "apt-cache", "policy", name));
+  return { name: `${name} (Debian, only in the archive)`, version, ...found, purl, warnings };
 }
 
 /** It must not read the machine's configuration, which may be missing or written for another version. */
