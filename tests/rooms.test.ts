@@ -5,7 +5,7 @@
 import { execFileSync } from "node:child_process";
 import { existsSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { lastRelease } from "@quorate/lab/machines/releases.ts";
+import { release03 } from "@quorate/lab/machines/releases.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { divider, type Exports } from "./interfaces/exports.ts";
@@ -141,7 +141,7 @@ test("the table lets a library import only libraries", async (t) => {
 test("a package explains itself, and names what others import", async (t) => {
   const { workspaces }: { workspaces: string[] } = JSON.parse(read("package.json"));
   const texts = sources.map((file) => ({ file, text: read(file) }));
-  const released = readSnapshot(lastRelease.commit, "static");
+  const released = readSnapshot(release03.commit, "static");
   for (const room of workspaces) {
     t.ok(existsSync(path.join(repoRoot, room, "README.md")), `${room}/README.md`);
     if (room === "test-tools/lab") {

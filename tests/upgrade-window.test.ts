@@ -42,7 +42,7 @@ import { fixturesOf } from "./interfaces/stored.ts";
 
 const refusal = (names: string): RegExp =>
   new RegExp(
-    `Quorate 0.2.0 runs on ${names}, .*Nothing was changed.*install 0.3 and run its.*with a stop: stop all`,
+    `Quorate 0.2.0 runs on ${names}, .*Nothing was changed.*install 0.4 and run its.*with a stop: stop all`,
   );
 
 function directory(t: Test): string {
@@ -78,7 +78,7 @@ test("the oldest peer is the last release", async (t) => {
   t.equal(oldestPeer.sqlVersion, lastRelease.sqlVersion);
   t.ok(workTogether([lastRelease.version, runningRelease]));
   t.notOk(workTogether([release02.version, runningRelease]));
-  t.same(["0.1.0", "0.2.9", "0.3.0", "0.10.0", "1.0.0", ""].map(isTooOld), [
+  t.same(["0.1.0", "0.3.9", "0.4.0", "0.10.0", "1.0.0", ""].map(isTooOld), [
     true,
     true,
     false,
@@ -109,11 +109,11 @@ test("a node that hangs or is stopped is left out, and one that is slow is waite
   });
   await once(relay.listen(port + 4, "127.0.0.1"), "listening");
   t.teardown(() => void relay.close());
-  await standIn(t, "n6", port + 6, () => "0.3.0");
+  await standIn(t, "n6", port + 6, () => "0.4.0");
   t.same(
     new Set(await releasesOf(nodes(4, 6))),
     new Set([
-      { name: "n6", release: "0.3.0" },
+      { name: "n6", release: "0.4.0" },
       { name: "n3", release: "0.2.0" },
     ]),
     "also beside release 0.3, which has never checked its peers",
@@ -189,7 +189,7 @@ test("nor beside such a shard, nor with the PostgreSQL of such a release", async
   const control = path.join(binDir, "../share/extension/quorate.control");
   mkdirSync(path.dirname(control), { recursive: true });
   writeFileSync(control, `default_version = '${release02.sqlVersion}'\n`);
-  t.match(await startSidecar(file, "--check"), { code: 2, stderr: /before 0.3: set postgres.binDir/ });
+  t.match(await startSidecar(file, "--check"), { code: 2, stderr: /before 0.4: set postgres.binDir/ });
   writeFileSync(control, `default_version = '${lastRelease.sqlVersion}'\n`);
   t.has(await startSidecar(file, "--check"), { code: 0 }, "control");
 
@@ -250,7 +250,7 @@ test("a fleet's host is refused if only a tenant's PostgreSQL is too old", async
   // On an overloaded machine, one answer may come too late to count.
   t.match(
     await poll(() => whyNotBesideHosts(dir), { what: "a refusal", timeoutMs: 60_000 }),
-    /PostgreSQL of a release before 0.3 runs on n1 for shop, .*"quorate fleet upgrade".*stop all hosts/,
+    /PostgreSQL of a release before 0.4 runs on n1 for shop, .*"quorate fleet upgrade".*stop all hosts/,
   );
   version = lastRelease.sqlVersion;
   t.equal(await whyNotBesideHosts(dir), undefined, "control: it is that of the last release");

@@ -4,7 +4,7 @@
  * The oldest release that may run in one cluster with this one, and the version of the SQL that its PostgreSQL brings.
  * Stored data and users' programs have no such limit.
  */
-export const oldestPeer = { release: "0.3", sqlVersion: "1.2" } as const;
+export const oldestPeer = { release: "0.4", sqlVersion: "1.3" } as const;
 
 /** Compares only the first two numbers. Below 0: `a` is older. NaN: one of them is no version. */
 export function compareReleases(a: string, b: string): number {

@@ -1,4 +1,4 @@
-{{- $image := required "name the image of Dockerfile.postgres: --set image=registry.example.com/quorate:0.4.0" .Values.image -}}
+{{- $image := required "name the image of Dockerfile.postgres: --set image=registry.example.com/quorate:0.5.0" .Values.image -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -37,7 +37,7 @@ export const release03: Release = {
   launcher: "cli/bin/quorate.js",
 };
 /** The only one that runs beside this tree, and the only one that the gate builds. */
-export const lastRelease: Release = release03;
+export const lastRelease: Release = { ...release03, commit: "758d5f43", version: "0.4.0", sqlVersion: "1.3" };
 /** The oldest comes first. */
 export const releases: readonly Release[] = [firstRelease, release01, release02, release03];
 
