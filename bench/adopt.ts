@@ -5,8 +5,8 @@
 import { loadavg } from "node:os";
 import { messageOf } from "@quorate/common";
 import { reopenSql } from "@quorate/config/cluster-record.ts";
-import { NewMachines, OldServer, valuesOf } from "@quorate/lab/internal/adoption.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
+import { NewMachines, OldServer, valuesOf } from "@quorate/lab/machines/adoption.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import { Command } from "commander";

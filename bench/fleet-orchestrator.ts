@@ -9,7 +9,7 @@ import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { certify, freePortRange, newAuthority, newKey, poll, sleep } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { formatRuleset, nodeId } from "@quorate/consensus";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
 import { watchersOf } from "@quorate/orchestrator/fleet/rendezvous.ts";
@@ -20,7 +20,7 @@ import {
   startSidecarServer,
   suspendedRestMs,
 } from "@quorate/proto";
-import { addressProperties } from "@quorate/proto/internal/addresses.ts";
+import { addressProperties } from "@quorate/proto/coordination/addresses.ts";
 
 import { Command } from "commander";
 

@@ -25,7 +25,7 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { playSidecar } from "@quorate/lab/sidecars/played.ts";
 import { percentile } from "@quorate/lab/statistics.ts";
 import { serverCredentials } from "@quorate/proto";
-import { fleetTablesSql, putTenantsSql } from "@quorate/proto/internal/fleet-tables.ts";
+import { fleetTablesSql, putTenantsSql } from "@quorate/proto/tables/fleet-tables.ts";
 import { Command } from "commander";
 import pg from "pg";
 import type { Part } from "./fleet-player.ts";

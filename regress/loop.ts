@@ -1,7 +1,7 @@
 /** `npm test -- --suite loop --rounds N --seed S …`: failover after failover, with everything compared after each. */
 
 import { messageOf } from "@quorate/common";
-import type { Variant } from "@quorate/config/internal/postgres-plan.ts";
+import type { Variant } from "@quorate/config/programs/postgres/plan.ts";
 import { parseFlush } from "@quorate/lab/servers/slow-flush.ts";
 import { Command, Option } from "commander";
 import { type LoopRule, loopRules, runLoop } from "./lib/failover-loop.ts";

@@ -2,9 +2,9 @@
 import { chmod, copyFile, mkdir } from "node:fs/promises";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import { type Bundle, type BundleOptions, makeBundle } from "@quorate/config/internal/bundle-make.ts";
-import { terminalProgress } from "@quorate/config/internal/progress.ts";
+import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
+import { type Bundle, type BundleOptions, makeBundle } from "@quorate/config/programs/bundles/make.ts";
+import { terminalProgress } from "@quorate/config/programs/progress.ts";
 import { Command } from "commander";
 import { ensurePostgres } from "./build-postgres.ts";
 

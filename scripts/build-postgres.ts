@@ -1,15 +1,15 @@
 /** Builds patched PostgreSQL with the extension into the cache, and prints where it is. Tests import the same from here. */
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { archivedPostgres } from "@quorate/config/internal/archive-cache.ts";
-import { cacheRoot, noBuildVariable } from "@quorate/config/internal/cache.ts";
-import { pruneBuilds } from "@quorate/config/internal/postgres-build.ts";
-import { ensurePostgres, type Flavour } from "@quorate/config/internal/postgres-ensure.ts";
-import type { Variant } from "@quorate/config/internal/postgres-plan.ts";
-import { chosenMajor, pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
+import { cacheRoot, noBuildVariable } from "@quorate/config/programs/cache.ts";
+import { pruneBuilds } from "@quorate/config/programs/postgres/build.ts";
+import { ensurePostgres, type Flavour } from "@quorate/config/programs/postgres/ensure.ts";
+import type { Variant } from "@quorate/config/programs/postgres/plan.ts";
+import { chosenMajor, pinnedReleases } from "@quorate/config/programs/postgres/release.ts";
+import { archivedPostgres } from "@quorate/config/programs/release/archive-cache.ts";
 import { Command, Option } from "commander";
 
-export * from "@quorate/config/internal/postgres-ensure.ts";
+export * from "@quorate/config/programs/postgres/ensure.ts";
 
 async function main(): Promise<void> {
   const variant = new Option("--variant <name>", "release, or assert: with assertions and injection points");

@@ -1,6 +1,6 @@
 /** Runs Postgres's own test suites on our patched build: with the extension not loaded it must behave as stock. */
 import { messageOf } from "@quorate/common";
-import type { Variant } from "@quorate/config/internal/postgres-plan.ts";
+import type { Variant } from "@quorate/config/programs/postgres/plan.ts";
 import { Argument, Command, Option } from "commander";
 import { ensurePostgres } from "./build-postgres.ts";
 import { startLoadedServer } from "./lib/postgres/loaded.ts";

@@ -1,9 +1,9 @@
 /** Finds or fetches a pgBackRest of a version that Quorate knows, and prints its path. Tests import the same from here. */
 import { messageOf } from "@quorate/common";
-import { ensurePgbackrest } from "@quorate/config/internal/pgbackrest.ts";
+import { ensurePgbackrest } from "@quorate/config/programs/pgbackrest.ts";
 import { Command } from "commander";
 
-export * from "@quorate/config/internal/pgbackrest.ts";
+export * from "@quorate/config/programs/pgbackrest.ts";
 
 async function main(): Promise<void> {
   const command = new Command("pgbackrest")

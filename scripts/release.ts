@@ -2,8 +2,8 @@
 import { mkdir, rm } from "node:fs/promises";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { terminalProgress } from "@quorate/config/internal/progress.ts";
-import { ownVersion } from "@quorate/config/internal/release-manifest.ts";
+import { terminalProgress } from "@quorate/config/programs/progress.ts";
+import { ownVersion } from "@quorate/config/programs/release/manifest.ts";
 import { Command, InvalidArgumentError, Option } from "commander";
 import { makeArchive } from "./lib/release/archive.ts";
 import { checkChartVersion, makeChart } from "./lib/release/chart.ts";

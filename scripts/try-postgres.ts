@@ -3,7 +3,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { findOffers } from "@quorate/config/internal/postgres-offers.ts";
+import { findOffers } from "@quorate/config/programs/postgres/offers.ts";
 import { Command, Option } from "commander";
 import { majorsToTry, nextMajor, trialText, tryNewest } from "./lib/postgres/trial.ts";
 import { repoRoot } from "./lib/repo.ts";

@@ -2,8 +2,8 @@
 import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { readChanges } from "@quorate/config/internal/postgres-plan.ts";
-import { defaultRelease } from "@quorate/config/internal/postgres-release.ts";
+import { readChanges } from "@quorate/config/programs/postgres/plan.ts";
+import { defaultRelease } from "@quorate/config/programs/postgres/release.ts";
 import { Command, Option } from "commander";
 import { newFile, readFixes } from "./lib/postgres/fixes.ts";
 import { repoRoot } from "./lib/repo.ts";

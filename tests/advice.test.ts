@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { codeOf, livePid, poll, run } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
-import { answersCommand } from "@quorate/operator/internal/gateways.ts";
+import { answersCommand } from "@quorate/operator/objects/gateways.ts";
 import pg from "pg";
 import t from "tap";
 

@@ -4,19 +4,19 @@ import { cp, mkdir, mkdtemp, readdir, readFile, rm, symlink, writeFile } from "n
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
-import { unpack } from "@quorate/config/internal/bundle-archive.ts";
+import { majors } from "@quorate/config/majors.ts";
+import { unpack } from "@quorate/config/programs/bundles/archive.ts";
 import {
   type CatalogueEntry,
   catalogue,
   findInCatalogue,
   releasesFor,
-} from "@quorate/config/internal/bundle-catalogue.ts";
-import { filesBelow } from "@quorate/config/internal/bundle-contents.ts";
-import { makeBundle, shippedBundle, warningsAbout } from "@quorate/config/internal/bundle-make.ts";
-import { ensureExtensionSource } from "@quorate/config/internal/bundle-sources.ts";
-import { sha256Of } from "@quorate/config/internal/postgres-source.ts";
-import { silent } from "@quorate/config/internal/progress.ts";
-import { majors } from "@quorate/config/majors.ts";
+} from "@quorate/config/programs/bundles/catalogue.ts";
+import { filesBelow } from "@quorate/config/programs/bundles/contents.ts";
+import { makeBundle, shippedBundle, warningsAbout } from "@quorate/config/programs/bundles/make.ts";
+import { ensureExtensionSource } from "@quorate/config/programs/bundles/sources.ts";
+import { sha256Of } from "@quorate/config/programs/postgres/source.ts";
+import { silent } from "@quorate/config/programs/progress.ts";
 import t from "tap";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
 

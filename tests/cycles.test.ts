@@ -2,9 +2,9 @@
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
+import { fileURLToPath } from "node:url";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { Packages } from "./interfaces/exports.ts";
 
 type Graph = ReadonlyMap<string, readonly string[]>;
 
@@ -52,15 +52,15 @@ function cyclesOverFolders(graph: Graph): string[][] {
 }
 
 test("no import cycle spans two folders", async (t) => {
-  const packages = new Packages(repoRoot);
   const files = execFileSync("git", ["ls-files", "-z", "*.ts"], { cwd: repoRoot, encoding: "utf8" })
     .split("\0")
     .filter((file) => file !== "" && existsSync(path.join(repoRoot, file)));
   const texts = new Map(files.map((file) => [file, readFileSync(path.join(repoRoot, file), "utf8")]));
-  const graph = graphOf(texts, (name) => {
-    const file = packages.resolve(name);
-    return file && path.relative(repoRoot, file);
-  });
+  const graph = graphOf(texts, (name) =>
+    name.startsWith("@quorate/")
+      ? path.relative(repoRoot, fileURLToPath(import.meta.resolve(name)))
+      : undefined,
+  );
   t.ok(graph.get("gateway/src/start.ts")?.includes("lib/common/src/index.ts"), "imports are found");
   t.same(
     cyclesOverFolders(graph),

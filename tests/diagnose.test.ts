@@ -1,8 +1,8 @@
 /** Incidents are staged on the production layout, and diagnosed with the commands of docs/diagnose.md. */
 import { poll, run, sendSignal } from "@quorate/common";
-import { tellToEnd } from "@quorate/control/internal/end-all.ts";
-import { joinSessions } from "@quorate/control/internal/join-sessions.ts";
-import { takeSnapshot } from "@quorate/control/internal/snapshot.ts";
+import { tellToEnd } from "@quorate/control/insight/end-all.ts";
+import { joinSessions } from "@quorate/control/insight/join-sessions.ts";
+import { takeSnapshot } from "@quorate/control/insight/snapshot.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";

@@ -4,7 +4,7 @@ import { existsSync, readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { buildProgram } from "@quorate/cli/program.ts";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
-import { orchestratorConfigSchema } from "@quorate/config/internal/orchestrator-config.ts";
+import { orchestratorConfigSchema } from "@quorate/config/orchestrator-config.ts";
 import { sidecarConfigSchema } from "@quorate/config/sidecar-config.ts";
 import type { Command } from "commander";
 import { test } from "tap";

@@ -2,8 +2,8 @@
 import { readdirSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { poll } from "@quorate/common";
-import { history } from "@quorate/control/internal/history.ts";
-import type { History } from "@quorate/control/internal/history-types.ts";
+import { history } from "@quorate/control/insight/history.ts";
+import type { History } from "@quorate/control/insight/history-types.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { metricsOf } from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

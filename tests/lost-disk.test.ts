@@ -6,8 +6,8 @@ import { fileURLToPath } from "node:url";
 import { coordinatorId, formatRuleset, judge, nodeId, noLsn, parseLsn, term } from "@quorate/consensus";
 import type { SeededBug } from "@quorate/lab/sidecars/harness.ts";
 import { accepted, type RealCluster, threeNodes } from "@quorate/lab/sidecars/real-cluster.ts";
-import { reportOf } from "@quorate/orchestrator/shell/coordinator-shell.ts";
 import type { Recruited } from "@quorate/proto";
+import { reportOf } from "@quorate/proto/coordination/coordinator-shell.ts";
 import t, { type Test } from "tap";
 
 const o2 = coordinatorId("o2");

@@ -1,6 +1,6 @@
 /** Code for a running peer is marked with that peer's release, and is deleted when the peer is too old (docs/internals/compatibility.md). */
 import { run } from "@quorate/common";
-import { isTooOld, oldestPeer } from "@quorate/common/internal/upgrade-window.ts";
+import { isTooOld, oldestPeer } from "@quorate/common/upgrade-window.ts";
 import { lastRelease, releases } from "@quorate/lab/machines/releases.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";

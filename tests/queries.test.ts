@@ -1,7 +1,7 @@
 /** `quorate queries` and `quorate tenants` on the production layout, over two nodes' gateways. */
 import path from "node:path";
 import { poll, run as runProgram } from "@quorate/common";
-import type { QueriesResult, TenantsResult } from "@quorate/control/internal/queries-types.ts";
+import type { QueriesResult, TenantsResult } from "@quorate/control/insight/queries-types.ts";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

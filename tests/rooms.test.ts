@@ -5,11 +5,8 @@
 import { execFileSync } from "node:child_process";
 import { existsSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { release03 } from "@quorate/lab/machines/releases.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { divider, type Exports } from "./interfaces/exports.ts";
-import { readSnapshot } from "./interfaces/surface.ts";
 import { folderOf, upwardUses } from "./lib/c-uses.ts";
 
 /** `program`: it starts the other's main file, and imports nothing of it. */
@@ -41,10 +38,6 @@ const roomOf = (file: string): string => withoutGroup(file).split("/")[0] ?? "";
 
 /** Tests beside a package. */
 const isBeside = (file: string): boolean => /^[^/]+\/test\//.test(withoutGroup(file));
-
-/** They lead the names of earlier releases to where these are now, in whichever package. */
-const isForwarder = (file: string): boolean =>
-  file.includes("/src/compat/") || /^(orchestrator\/(cli\/)?bin|cli\/src\/(web|fleet))\//.test(file);
 
 /** Every import, also a dynamic one, and every program that is looked up to be started. */
 const importPattern =
@@ -121,7 +114,13 @@ test("a package imports what ARCHITECTURE.md lets it use", async (t) => {
     "each room with sources is in the table",
   );
   // This file's controls break the rules.
-  const others = sources.filter((file) => file !== "tests/rooms.test.ts" && !isForwarder(file));
+  const others = sources.filter(
+    (file) =>
+      file !== "tests/rooms.test.ts" &&
+      !file.startsWith("orchestrator/cli/") &&
+      !file.startsWith("orchestrator/bin/") &&
+      !/^cli\/src\/(web|fleet)\//.test(file),
+  );
   const files = new Map(others.map((file) => [file, read(file)]));
   t.same(violations(files, rows), {});
 });
@@ -138,37 +137,20 @@ test("the table lets a library import only libraries", async (t) => {
   }
 });
 
-test("a package explains itself, and names what others import", async (t) => {
+test("a package explains itself, and is imported by its name", async (t) => {
   const { workspaces }: { workspaces: string[] } = JSON.parse(read("package.json"));
   const texts = sources.map((file) => ({ file, text: read(file) }));
-  const released = readSnapshot(release03.commit, "static");
   for (const room of workspaces) {
     t.ok(existsSync(path.join(repoRoot, room, "README.md")), `${room}/README.md`);
+    const name = `@quorate/${path.basename(room)}`;
+    t.has(JSON.parse(read(`${room}/package.json`)), { name, exports: { "./*": "./src/*" } }, name);
     if (room === "test-tools/lab") {
       continue; // all of it is for others
     }
-    const { name, exports }: { name: string; exports: Exports } = JSON.parse(read(`${room}/package.json`));
     const others = texts.filter(({ file }) => roomOf(file) !== roomOf(`${room}/x`));
-    const keys = Object.keys(exports);
-    const faces = keys.slice(0, keys.includes(divider) ? keys.indexOf(divider) : undefined);
-    const named = faces.map((face) => path.join(name, face));
-    const unused = named.filter(
-      (face) => !released.has(`export ${face}`) && !others.some(({ text }) => text.includes(`"${face}"`)),
-    );
-    t.same(unused, [], `${name} exports only what is used, or was released`);
-    const imported = others
-      .filter(({ file }) => !isForwarder(file) && !/^tests\/(rooms|interfaces)/.test(file))
-      .flatMap(({ text }) => [...text.matchAll(importPattern)])
-      .map(({ groups = {} }) => groups["from"] ?? groups["plain"] ?? groups["started"] ?? "")
-      .filter((each) => each === name || each.startsWith(`${name}/`));
-    t.same(
-      imported.filter((each) => !named.includes(each)),
-      [],
-      `${name} names what others import, above "${divider}" (docs/internals/compatibility.md)`,
-    );
     const around = new RegExp(`from "(\\.\\./)+([a-z-]+/)?${path.basename(room)}/src/`);
     t.same(
-      others.filter(({ file, text }) => !isForwarder(file) && around.test(text)).map(({ file }) => file),
+      others.filter(({ text }) => around.test(text)).map(({ file }) => file),
       [],
       `${name} is imported by its name`,
     );

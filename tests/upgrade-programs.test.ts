@@ -4,8 +4,8 @@
  * "upgrade-stopped" takes 0.2, and "upgrade-long" takes all.
  */
 import { poll } from "@quorate/common";
-import { compareReleases } from "@quorate/common/internal/upgrade-window.ts";
-import { chosenMajor } from "@quorate/config/internal/postgres-release.ts";
+import { compareReleases } from "@quorate/common/upgrade-window.ts";
+import { chosenMajor } from "@quorate/config/programs/postgres/release.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import {
   type BuiltRelease,

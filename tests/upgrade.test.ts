@@ -4,7 +4,7 @@
  */
 import path from "node:path";
 import { messageOf, poll, run } from "@quorate/common";
-import { chosenMajor } from "@quorate/config/internal/postgres-release.ts";
+import { chosenMajor } from "@quorate/config/programs/postgres/release.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
@@ -19,7 +19,7 @@ import {
   releases,
   whyNoRelease,
 } from "@quorate/lab/machines/releases.ts";
-import { whyNotPostgres } from "@quorate/sidecar/internal/upgrade-window.ts";
+import { whyNotPostgres } from "@quorate/sidecar/upgrade-window.ts";
 import t, { type Test } from "tap";
 import { ensurePostgres } from "../scripts/build-postgres.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";

@@ -3,8 +3,8 @@ import { existsSync } from "node:fs";
 import { readdir, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { makeCacheDirectory } from "@quorate/config/internal/cache.ts";
-import { unpack } from "@quorate/config/internal/private-root.ts";
+import { makeCacheDirectory } from "@quorate/config/programs/cache.ts";
+import { unpack } from "@quorate/config/programs/private-root.ts";
 
 export type PatroniPrograms = { readonly patroni: string; readonly etcd: string; readonly versions: string };
 

@@ -7,8 +7,8 @@ import { mkdir, mkdtemp, rename, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { makeCacheDirectory } from "@quorate/config/internal/cache.ts";
-import { makeWrapper, newerDebs, unpack } from "@quorate/config/internal/private-root.ts";
+import { makeCacheDirectory } from "@quorate/config/programs/cache.ts";
+import { makeWrapper, newerDebs, unpack } from "@quorate/config/programs/private-root.ts";
 
 const suites = ["trixie"];
 

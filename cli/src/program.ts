@@ -1,8 +1,8 @@
 /** The commands of `quorate`, their options and their help; what they do is in the table of control/. */
 
 import { codeOf, messageOf } from "@quorate/common";
-import { absolutePolicy } from "@quorate/config/internal/policy-module.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
+import { absolutePolicy } from "@quorate/config/policy-module.ts";
 import { defaultNodes, defaultZones } from "@quorate/control/deployment/places.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import {

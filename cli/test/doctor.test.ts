@@ -1,5 +1,5 @@
 /** The readable output of quorate doctor. */
-import type { Finding } from "@quorate/control/internal/live-types.ts";
+import type { Finding } from "@quorate/control/insight/live-types.ts";
 import t from "tap";
 import { doctorLines } from "../src/format/doctor.ts";
 

@@ -8,7 +8,7 @@ import { clusterRecordSchema, emptyRecord } from "@quorate/config/cluster-record
 import { parseMapChanges } from "@quorate/config/fleet-map.ts";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { nextHostConfig, sentHostConfigSchema } from "@quorate/config/host-config.ts";
-import { loadOrchestratorConfig } from "@quorate/config/internal/orchestrator-config.ts";
+import { loadOrchestratorConfig } from "@quorate/config/orchestrator-config.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { openCluster, paths, updateBinDir, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { setPolicy } from "@quorate/control/providers/local/membership.ts";

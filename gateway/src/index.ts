@@ -1,4 +1,3 @@
 /** A gateway in the caller's own process. Programs start `main.ts` instead. */
-export * from "./compat/index.ts";
 export { type Config, parseConfig } from "./config/config.ts";
 export { type RunningGateway, type StartOptions, startGateway } from "./start.ts";

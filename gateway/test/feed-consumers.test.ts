@@ -4,7 +4,7 @@ import { codeOf, poll, run } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { forReplication } from "@quorate/lab/load/feed-consumer.ts";
 import { binDirectory } from "@quorate/lab/servers/cluster.ts";
-import { parseLsn } from "@quorate/sharding/feed.ts";
+import { parseLsn } from "@quorate/sharding/feed/index.ts";
 import { test } from "tap";
 import { readable, wire } from "./lib/raw-client.ts";
 import { startShards } from "./lib/shards.ts";

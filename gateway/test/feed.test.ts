@@ -1,6 +1,6 @@
 /** The gateway's part of a change feed, in front of fake shards. services/materializer/test/feed.test.ts has real ones. */
 import { poll } from "@quorate/common";
-import { formatLsn, type Lsn, parseLsn, pgoutput } from "@quorate/sharding/feed.ts";
+import { formatLsn, type Lsn, parseLsn, pgoutput } from "@quorate/sharding/feed/index.ts";
 import { message, query, startup } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";

@@ -16,7 +16,7 @@ import {
   fleetTablesSql,
   putTenantsSql,
   removeTenantSql,
-} from "@quorate/proto/internal/fleet-tables.ts";
+} from "@quorate/proto/tables/fleet-tables.ts";
 import { cancelRequest, message } from "@quorate/wire/build.ts";
 import pg from "pg";
 import tap, { test } from "tap";

@@ -4,7 +4,7 @@ import { readFile, rm } from "node:fs/promises";
 import path from "node:path";
 import { createLogger, makePostgresTempDirectory, poll, runAsPostgres } from "@quorate/common";
 import { startPostgres, startWithWorkflows } from "@quorate/lab/servers/plain.ts";
-import { importLocks, importSettings, type OldServer } from "@quorate/proto/internal/import-route.ts";
+import { importLocks, importSettings, type OldServer } from "@quorate/proto/tables/import-route.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import t, { type Test } from "tap";

@@ -1,12 +1,7 @@
 /** Helpers of declared code work where they are right, and what releases 0.1 and 0.2 have stored keeps its meaning. */
 import { codeOf } from "@quorate/common";
-import {
-  dropMapSql,
-  loadMapSql,
-  mapObstaclesSql,
-  saveMapSql,
-} from "@quorate/sharding/internal/shard-map-copy.ts";
-import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
+import { dropMapSql, loadMapSql, mapObstaclesSql, saveMapSql } from "@quorate/sharding/sql/shard-map-copy.ts";
+import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import type pg from "pg";
 import { type Test, test } from "tap";
 import { startShards, withoutCalls } from "./lib/shards.ts";

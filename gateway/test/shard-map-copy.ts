@@ -1,11 +1,6 @@
 /** What a major upgrade does to a shard's map, on one version: it is saved, dropped and loaded while a gateway runs. */
-import {
-  dropMapSql,
-  loadMapSql,
-  mapObstaclesSql,
-  saveMapSql,
-} from "@quorate/sharding/internal/shard-map-copy.ts";
-import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
+import { dropMapSql, loadMapSql, mapObstaclesSql, saveMapSql } from "@quorate/sharding/sql/shard-map-copy.ts";
+import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import { test } from "tap";
 import { startShards } from "./lib/shards.ts";
 

@@ -1,6 +1,6 @@
 /** Code on every shard sees one session: its temporary objects, its backend and its call stack. */
 import { readFileSync } from "node:fs";
-import { builtInNamed } from "@quorate/sharding/internal/built-ins.ts";
+import { builtInNamed } from "@quorate/sharding/built-ins.ts";
 import t, { type Test } from "tap";
 import { failure } from "../src/shards/connections/messages.ts";
 import { backendAtHome } from "../src/shards/questions/backend.ts";

@@ -3,8 +3,8 @@ import { chmod, mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { withPrivateApt } from "@quorate/config/internal/apt.ts";
-import { chosenMajor } from "@quorate/config/internal/postgres-release.ts";
+import { withPrivateApt } from "@quorate/config/programs/apt.ts";
+import { chosenMajor } from "@quorate/config/programs/postgres/release.ts";
 import { test } from "tap";
 import { startTwins } from "./lib/twins.ts";
 

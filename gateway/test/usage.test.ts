@@ -1,10 +1,5 @@
 /** What a worker reports of its statements and tenants. The shards are fakes, so no server is needed. */
-import {
-  percentileMs,
-  type Usage,
-  type UsageReport,
-  usageReportSchema,
-} from "@quorate/proto/internal/query-usage.ts";
+import { percentileMs, type Usage, type UsageReport, usageReportSchema } from "@quorate/proto/query-usage.ts";
 import { keyReader } from "@quorate/sharding";
 import { type Test, test } from "tap";
 import { runCommand } from "../src/admin/commands.ts";

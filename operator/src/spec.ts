@@ -1,5 +1,5 @@
 /** What users write: Cluster, Backup and Restore. The definitions for the API server are made from these schemas. */
-import { bundleNameSchema } from "@quorate/config/internal/bundle.ts";
+import { bundleNameSchema } from "@quorate/config/bundle.ts";
 import { delaySecondsSchema, prioritiesSchema, returnAfterSchema } from "@quorate/config/leadership.ts";
 import { localeSchema } from "@quorate/config/locale.ts";
 import { loginMethods } from "@quorate/config/login-roles.ts";

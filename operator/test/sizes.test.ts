@@ -1,4 +1,4 @@
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { nodeId } from "@quorate/consensus";
 import { pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { leaderStatus } from "@quorate/lab/samples/statuses.ts";

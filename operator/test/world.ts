@@ -1,9 +1,9 @@
 /** A cluster and its Kubernetes as a model. It does what the steps ask for, and throws if one of them does harm. */
 
 import assert from "node:assert";
-import { bundlesIn, withBundles } from "@quorate/config/internal/bundle-list.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { bundlesIn, withBundles } from "@quorate/config/bundles/list.ts";
 import type { RecordedPreference } from "@quorate/config/leadership.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { changeProblem, nodeId, preferredTo, type Ruleset } from "@quorate/consensus";
 import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import { settingsOf, usablePart, whyRefused } from "../src/decide/accept.ts";

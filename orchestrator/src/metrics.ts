@@ -1,6 +1,6 @@
 /** Prometheus metrics of one orchestrator; docs/metrics.md lists them. */
 import type { Decision, NodeId, Observation, Outcome } from "@quorate/consensus";
-import type { CallRecord } from "@quorate/proto/internal/coordinator-shell.ts";
+import type { CallRecord } from "@quorate/proto/coordination/coordinator-shell.ts";
 import { Counter, Gauge, Histogram, Registry } from "prom-client";
 import type { Listener } from "./orchestrator.ts";
 

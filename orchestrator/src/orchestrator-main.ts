@@ -8,10 +8,9 @@ const { makeOrchestrator } = await quickly(() => import("./run.ts"));
 const { codeOf, createLogger, keepHeapSmall, messageOf, SecretFile, takePidFile, usePeerAddresses } =
   await import("@quorate/common");
 const { useClientAccess } = await import("@quorate/proto");
-const { withDamagedFlags } = await import("./compat/damage.ts");
-const { orchestratorErrors } = await import("@quorate/config/internal/orchestrator-error-codes.ts");
+const { orchestratorErrors } = await import("@quorate/config/orchestrator-error-codes.ts");
 const { healthOf, startHttp } = await import("./http.ts");
-const { loadOrchestratorConfig } = await import("@quorate/config/internal/orchestrator-config.ts");
+const { loadOrchestratorConfig } = await import("@quorate/config/orchestrator-config.ts");
 const { webDoor } = await import("./web-door.ts");
 
 const exitWrongConfig = 2;
@@ -57,7 +56,7 @@ async function main(): Promise<void> {
       coordinator: id,
       zone: config.zone,
       decisions: orchestrator.decisions,
-      observation: withDamagedFlags(orchestrator.observation),
+      observation: orchestrator.observation,
     }),
     metrics: () => metrics.render(orchestrator.observation),
   });

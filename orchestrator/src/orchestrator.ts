@@ -26,19 +26,19 @@ import {
   type Term,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import { addressesOf } from "@quorate/proto/internal/addresses.ts";
+import { addressesOf } from "@quorate/proto/coordination/addresses.ts";
 import {
   type CohortEvent,
   CohortWatcher,
   type WatcherOptions,
-} from "@quorate/proto/internal/cohort-watcher.ts";
+} from "@quorate/proto/coordination/cohort-watcher.ts";
 import {
   type CallRecord,
   CoordinatorShell,
   type NodeDirectory,
-} from "@quorate/proto/internal/coordinator-shell.ts";
-import { AuditTrail, inputsOf, occasionOf } from "@quorate/proto/internal/events.ts";
-import { look, type Memory, noMemory } from "@quorate/proto/internal/observe.ts";
+} from "@quorate/proto/coordination/coordinator-shell.ts";
+import { AuditTrail, inputsOf, occasionOf } from "@quorate/proto/coordination/events.ts";
+import { look, type Memory, noMemory } from "@quorate/proto/coordination/observe.ts";
 import { withReasons } from "./no-leader.ts";
 import { type Repair, type RepairResult, repair } from "./repairs.ts";
 

@@ -24,7 +24,7 @@ import {
   isAction,
   performStep,
   type StepTools,
-} from "@quorate/proto/internal/cohort-steps.ts";
+} from "@quorate/proto/coordination/cohort-steps.ts";
 
 export type Repair = Extract<Decision, { kind: "repair" }>;
 

@@ -2,8 +2,8 @@
 
 import { randomBytes } from "node:crypto";
 import type { Logger } from "@quorate/common";
-import type { OrchestratorConfig } from "@quorate/config/internal/orchestrator-config.ts";
-import { knownPolicies } from "@quorate/config/internal/policy-text.ts";
+import type { OrchestratorConfig } from "@quorate/config/orchestrator-config.ts";
+import { knownPolicies } from "@quorate/config/policy-text.ts";
 import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
 import { Metrics } from "./metrics.ts";
 import { Orchestrator } from "./orchestrator.ts";

@@ -1,4 +1,4 @@
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { formatRuleset, nodeId } from "@quorate/consensus";
 import { testReport } from "@quorate/lab/samples/backups.ts";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";

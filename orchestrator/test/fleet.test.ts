@@ -1,12 +1,12 @@
 /** Real orchestrators and maps of 30 hosts, with clusters in memory. `npm test -- --suite fleet-sim` has 10,000 of them. */
 import { createLogger, poll } from "@quorate/common";
 import { FleetMap, type Tenant } from "@quorate/config/fleet-map.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { coordinatorId, formatRuleset, nodeId, term } from "@quorate/consensus";
-import { FakeCluster } from "@quorate/lab/internal/fake-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
+import { FakeCluster } from "@quorate/lab/sidecars/fake-cluster.ts";
 import type { NodeStatus, SidecarClient, Subscription } from "@quorate/proto";
-import { addressProperties } from "@quorate/proto/internal/addresses.ts";
+import { addressProperties } from "@quorate/proto/coordination/addresses.ts";
 import t from "tap";
 import { watchersOf } from "../src/fleet/rendezvous.ts";
 import { Share } from "../src/fleet/share.ts";

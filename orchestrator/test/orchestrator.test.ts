@@ -1,9 +1,9 @@
 import { createLogger, poll } from "@quorate/common";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { coordinatorId, defaultDetectorOptions, formatRuleset } from "@quorate/consensus";
-import { FakeCluster } from "@quorate/lab/internal/fake-cluster.ts";
-import { addressProperties } from "@quorate/proto/internal/addresses.ts";
-import { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import { FakeCluster } from "@quorate/lab/sidecars/fake-cluster.ts";
+import { addressProperties } from "@quorate/proto/coordination/addresses.ts";
+import { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import t, { type Test } from "tap";
 import { healthOf } from "../src/http.ts";
 import { Orchestrator } from "../src/orchestrator.ts";

@@ -9,7 +9,7 @@
 import { rm } from "node:fs/promises";
 import path from "node:path";
 import { makePostgresTempDirectory, messageOf, poll, runAsPostgres, sleep } from "@quorate/common";
-import type { Variant } from "@quorate/config/internal/postgres-plan.ts";
+import type { Variant } from "@quorate/config/programs/postgres/plan.ts";
 import { compilePolicy, findPolicy, formatRule, nodeId, type Rule } from "@quorate/consensus";
 import { checkArchive, verify, watchLogs } from "@quorate/lab/checkers/rows.ts";
 import { type Known, knowsNothing, maxSpaces } from "@quorate/lab/load/known.ts";

@@ -5,7 +5,7 @@
 import { cp, readdir, rm } from "node:fs/promises";
 import path from "node:path";
 import { makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
-import { systemHas } from "@quorate/config/internal/postgres-plan.ts";
+import { systemHas } from "@quorate/config/programs/postgres/plan.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import { test } from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";

@@ -2,7 +2,7 @@
 import { hash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import path from "node:path";
-import { versionVariable } from "@quorate/config/internal/postgres-release.ts";
+import { versionVariable } from "@quorate/config/programs/postgres/release.ts";
 import { harms } from "./harms.ts";
 import { readTable, type Table } from "./ledger.ts";
 import { longSuites } from "./long-suites.ts";

@@ -29,21 +29,23 @@ function sourcesOf(root, { files }) {
   );
 }
 
-/** Each name that a workspace exports, with its file. */
-function exportsOf(root, { workspaces }, sources) {
-  const shipped = workspaces.filter((each) => sources.some((file) => file.startsWith(`${each}/`)));
+/** Each name by which another workspace can import a source file, with that file. */
+function exportsOf({ workspaces }, sources) {
   return new Map(
-    shipped.flatMap((workspace) => {
-      const { name, exports = {} } = readJson(path.join(root, workspace, "package.json"));
-      return Object.entries(exports)
-        .filter(([, target]) => target !== null)
-        .map(([key, target]) => [path.join(name, key), path.join(workspace, target)]);
+    workspaces.flatMap((workspace) => {
+      const name = `@quorate/${path.basename(workspace)}`;
+      const folder = `${workspace}/src/`;
+      const files = sources.filter((file) => file.startsWith(folder));
+      return [
+        [name, `${folder}index.ts`],
+        ...files.map((file) => [`${name}/${file.slice(folder.length)}`, file]),
+      ];
     }),
   );
 }
 
-/** Only our own packages import these, and dist/ does that by relative paths. */
-const isInternal = (name) => /^@quorate\/[^/]+\/internal\//.test(name);
+/** What a project that has installed us may import: quorate/consensus. */
+const published = new Map([["consensus", "lib/consensus/src/index.ts"]]);
 
 /** Any string that names a source file, not only in imports: programs and threads are started by such names, too. */
 function translate(file, text, sources, exported) {
@@ -56,21 +58,13 @@ function translate(file, text, sources, exported) {
 export function readSources(root) {
   const manifest = readJson(path.join(root, "package.json"));
   const files = new Set(sourcesOf(root, manifest));
-  const exported = exportsOf(root, manifest, [...files]);
-  // What a clone calls @quorate/consensus is quorate/consensus to a project that has installed us.
-  const published = [...exported]
-    .filter(([name]) => !isInternal(name))
-    .map(([name, file]) => [name.replace("@quorate/", ""), file]);
-  return {
-    files,
-    published: new Map(published),
-    translate: (file, text) => translate(file, text, files, exported),
-  };
+  const exported = exportsOf(manifest, [...files]);
+  return { files, published, translate: (file, text) => translate(file, text, files, exported) };
 }
 
 /** It appears whole or not at all. */
 export function makeDist(root) {
-  const { files: sources, published, translate } = readSources(root);
+  const { files: sources, translate } = readSources(root);
   const dist = path.join(root, "dist");
   const draft = `${dist}.${process.pid}`;
   const write = (file, content, mode = 0o644) => {

@@ -5,8 +5,8 @@
 import { existsSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import { chosenMajor, pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
+import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
+import { chosenMajor, pinnedReleases } from "@quorate/config/programs/postgres/release.ts";
 import { ensurePostgres } from "../build-postgres.ts";
 import { ensurePgbackrest } from "../pgbackrest.ts";
 import { ensureAddon } from "./addon.ts";

@@ -3,7 +3,7 @@
  * every program that a test starts. These would no longer run as they do for users, and each start would cost 0.3 s more.
  */
 import "./small-nodes.ts";
-import { noBuildVariable } from "@quorate/config/internal/cache.ts";
+import { noBuildVariable } from "@quorate/config/programs/cache.ts";
 import { isPartlyIdle } from "./idle.ts";
 import { ensureReaper, runMeasured } from "./reaper.ts";
 import {

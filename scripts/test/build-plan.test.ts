@@ -2,17 +2,17 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { copyFileSync, mkdirSync, realpathSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { describeArchive, parseTargets, sourcesList } from "@quorate/config/internal/apt.ts";
-import { pruneBuilds } from "@quorate/config/internal/postgres-build.ts";
+import { describeArchive, parseTargets, sourcesList } from "@quorate/config/programs/apt.ts";
+import { pruneBuilds } from "@quorate/config/programs/postgres/build.ts";
 import {
   configureOptions,
   extensionInputs,
   extensionKey,
   planBuild,
   readChanges,
-} from "@quorate/config/internal/postgres-plan.ts";
-import { defaultRelease } from "@quorate/config/internal/postgres-release.ts";
-import { matchingVersions } from "@quorate/config/internal/postgres-source.ts";
+} from "@quorate/config/programs/postgres/plan.ts";
+import { defaultRelease } from "@quorate/config/programs/postgres/release.ts";
+import { matchingVersions } from "@quorate/config/programs/postgres/source.ts";
 import { test } from "tap";
 
 test("the key changes with each patch, its name and the variant, and with nothing else", async (t) => {

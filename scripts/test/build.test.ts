@@ -5,16 +5,16 @@ import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync } from "node:f
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { isAlive, poll, run, sendSignal } from "@quorate/common";
-import { buildPostgres, execute, isComplete } from "@quorate/config/internal/postgres-build.ts";
-import { noChanges, planBuild } from "@quorate/config/internal/postgres-plan.ts";
-import { terminalProgress, timeLeft } from "@quorate/config/internal/progress.ts";
+import { buildPostgres, execute, isComplete } from "@quorate/config/programs/postgres/build.ts";
+import { noChanges, planBuild } from "@quorate/config/programs/postgres/plan.ts";
+import { terminalProgress, timeLeft } from "@quorate/config/programs/progress.ts";
 import { test } from "tap";
 import { repoRoot } from "../lib/repo.ts";
 
 test("the processes of a build end with it, even after SIGKILL", async (t) => {
   const directory = t.testdir();
   const like = "sh -c 'echo $$ > draft; mv draft pid; exec sleep 600' & wait";
-  const source = `const { execute } = await import(${JSON.stringify(import.meta.resolve("@quorate/config/internal/postgres-build.ts"))});
+  const source = `const { execute } = await import(${JSON.stringify(import.meta.resolve("@quorate/config/programs/postgres/build.ts"))});
     await execute({ what: "compiling", log: "log" }, ".", "sh", ["-c", ${JSON.stringify(like)}]);`;
   const builder = spawn(process.execPath, ["--input-type=module", "--eval", source], { cwd: directory });
   t.teardown(() => builder.kill("SIGKILL"));

@@ -1,7 +1,7 @@
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { readChanges } from "@quorate/config/internal/postgres-plan.ts";
-import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
+import { readChanges } from "@quorate/config/programs/postgres/plan.ts";
+import { pinnedReleases } from "@quorate/config/programs/postgres/release.ts";
 import { test } from "tap";
 import { trialText, tryChanges } from "../lib/postgres/trial.ts";
 import { repoRoot } from "../lib/repo.ts";

@@ -2,7 +2,7 @@ import { chmod, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { commonErrors } from "@quorate/common";
-import { type Builds, ensureMinor } from "@quorate/config/internal/postgres-minors.ts";
+import { type Builds, ensureMinor } from "@quorate/config/programs/postgres/minors.ts";
 import {
   findOffers,
   isFinal,
@@ -10,10 +10,10 @@ import {
   ofUpstream,
   parseReleases,
   rankOf,
-} from "@quorate/config/internal/postgres-offers.ts";
-import { readChanges } from "@quorate/config/internal/postgres-plan.ts";
-import { chosenMajor, defaultRelease, pinnedRelease } from "@quorate/config/internal/postgres-release.ts";
-import { silent } from "@quorate/config/internal/progress.ts";
+} from "@quorate/config/programs/postgres/offers.ts";
+import { readChanges } from "@quorate/config/programs/postgres/plan.ts";
+import { chosenMajor, defaultRelease, pinnedRelease } from "@quorate/config/programs/postgres/release.ts";
+import { silent } from "@quorate/config/programs/progress.ts";
 import { type Test, test } from "tap";
 import { majorsToTry, nextMajor, trialText, tryNewest } from "../lib/postgres/trial.ts";
 import { repoRoot } from "../lib/repo.ts";

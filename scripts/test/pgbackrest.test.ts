@@ -6,7 +6,7 @@ import {
   packagesFor,
   parseVersion,
   wrapperScript,
-} from "@quorate/config/internal/debian-packages.ts";
+} from "@quorate/config/programs/debian-packages.ts";
 import { test } from "tap";
 
 test("versions", async (t) => {

@@ -9,12 +9,16 @@ import path from "node:path";
 import { gzipSync } from "node:zlib";
 import { commonErrors, messageOf, run } from "@quorate/common";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
-import { archivedPostgres, cachedArchive, installArchive } from "@quorate/config/internal/archive-cache.ts";
-import { copyVerified, parseSource } from "@quorate/config/internal/archive-source.ts";
-import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import { type Bundle, warningsAbout } from "@quorate/config/internal/bundle-make.ts";
-import { silent } from "@quorate/config/internal/progress.ts";
-import { type Manifest, mismatchOf, thisHost } from "@quorate/config/internal/release-manifest.ts";
+import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
+import { type Bundle, warningsAbout } from "@quorate/config/programs/bundles/make.ts";
+import { silent } from "@quorate/config/programs/progress.ts";
+import {
+  archivedPostgres,
+  cachedArchive,
+  installArchive,
+} from "@quorate/config/programs/release/archive-cache.ts";
+import { copyVerified, parseSource } from "@quorate/config/programs/release/archive-source.ts";
+import { type Manifest, mismatchOf, thisHost } from "@quorate/config/programs/release/manifest.ts";
 import { type Test, test } from "tap";
 import { launcherOf } from "../lib/release/archive.ts";
 import { missedUpdates, packagesIn } from "../lib/release/debian-sources.ts";

@@ -3,8 +3,8 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { withLock } from "@quorate/config/internal/cache.ts";
-import { sha256Of } from "@quorate/config/internal/postgres-source.ts";
+import { withLock } from "@quorate/config/programs/cache.ts";
+import { sha256Of } from "@quorate/config/programs/postgres/source.ts";
 import { test } from "tap";
 import { repoRoot } from "../lib/repo.ts";
 

@@ -3,7 +3,7 @@
  * aside may have its own tablespaces.
  */
 import { join } from "node:path";
-import { readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
+import { readsWithoutProof } from "@quorate/common/postgres/local-sql.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isNodesChoice, newTablespaces } from "./backup/tablespaces.ts";
 import type { Peer } from "./conninfo.ts";

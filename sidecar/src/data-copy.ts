@@ -4,7 +4,7 @@
  */
 import { rm } from "node:fs/promises";
 import { codeOf, commonErrors, judgeRoom, type Logger, messageOf, roomAt, withinRoom } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import { type NodeId, nodeId } from "@quorate/consensus";
 import type { Clone } from "@quorate/proto";
 import type { NodeBackups } from "./backup/node-backups.ts";

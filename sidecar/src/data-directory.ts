@@ -24,7 +24,6 @@ import {
   writeDurable,
 } from "@quorate/common";
 import { readSecret } from "@quorate/config/config-file.ts";
-import { accessFile, accessFileText } from "@quorate/config/internal/stock-hba.ts";
 import { checkLocale, initdbLocale } from "@quorate/config/locale.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import {
@@ -34,6 +33,7 @@ import {
 } from "@quorate/config/resource-manager.ts";
 import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { accessFile, accessFileText } from "@quorate/config/stock-hba.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import { z } from "zod";
 import { asideDirectories, formerDirectories, freeAside, keepBefore, putAside } from "./aside.ts";

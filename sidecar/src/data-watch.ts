@@ -4,7 +4,7 @@
  */
 import { access } from "node:fs/promises";
 import { codeOf, type Logger, messageOf, sendSignal } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { Aside } from "@quorate/proto";
 import { listAside } from "./aside.ts";
 import { findDamage } from "./damage.ts";

@@ -8,7 +8,7 @@ import { stat, statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { fullDirectory, type Logger, messageOf } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 
 // A FileHandle costs more than the calls that it would be made for.

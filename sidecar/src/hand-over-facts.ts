@@ -1,7 +1,7 @@
 /** What a coordinator asks a leader before a planned change: its open transactions, and a checkpoint. */
 
 import { type Logger, sleep } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 
 const session = { applicationName: "quorate sidecar", options: `${ownSession} -c quorate.control=on` };

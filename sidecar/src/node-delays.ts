@@ -1,7 +1,7 @@
 /** How long this node has had to wait lately: for a processor, for its disk at worst, and for a usual flush. */
 import { ProcessorWait, RecentPeak } from "@quorate/common";
 import type { Delays } from "@quorate/consensus";
-import { flushStepMs } from "@quorate/consensus/internal/disk-speed.ts";
+import { flushStepMs } from "@quorate/consensus/disk-speed.ts";
 import type { ControlStatus } from "./control-protocol.ts";
 
 const windowMs = 10_000;

@@ -1,8 +1,8 @@
 /** The options of a SidecarNode, which it shares with its monitors, and the configuration that follows from them. */
 
 import type { Logger, PostgresOwner } from "@quorate/common";
-import { withoutPaused } from "@quorate/config/internal/paused-libraries.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
+import { withoutPaused } from "@quorate/config/paused-libraries.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Check, SlotReport } from "@quorate/consensus";

@@ -15,8 +15,8 @@ import {
   successors,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
-import { askLeader, changeAsPlanned } from "@quorate/proto/internal/hand-over.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
+import { askLeader, changeAsPlanned } from "@quorate/proto/coordination/hand-over.ts";
 import { waitingSegmentsIn } from "./backup/archive-watch.ts";
 import { openSession } from "./cluster/cohort-changes.ts";
 import { meetsRule } from "./roles.ts";

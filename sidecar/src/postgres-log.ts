@@ -5,7 +5,7 @@
 import { statSync, watch } from "node:fs";
 import path from "node:path";
 import { readLog } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 
 /** This matches the default log_line_prefix. */
 const linePattern = /^(\d{4}-\d\d-\d\d) ([\d:.]{12}) UTC \[(\d+)\] (?:([^@ ]*)@(\S*) )?([A-Z]+)\d?: {2}/;

@@ -34,7 +34,7 @@ import {
   sendSignal,
   watchCheckpoint,
 } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { endHangingPrograms, isPostgres } from "./postgres-programs.ts";
 import { limitedCommand, oomEnvironment } from "./process-limit.ts";

@@ -5,7 +5,7 @@
  */
 import { readFileSync } from "node:fs";
 import { descendants, sendSignal } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 
 const pollIntervalMs = 500;
 

@@ -10,7 +10,7 @@ import { defaultSettings, type Setting, type Settings } from "@quorate/config/po
 import { acceptedOf, readSecretState } from "@quorate/config/secret-rotation.ts";
 import { isShard } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
+import { quoteConfigValue } from "@quorate/wire/quote.ts";
 import { copierSlot } from "./slots/slot-plan.ts";
 import { hasStatistics, statisticsSettings } from "./statement-statistics.ts";
 

@@ -1,7 +1,7 @@
 /** Keeps a sidecar from starting beside nodes, or over a Postgres, of a release that is too old (docs/upgrade.md). */
 import { globSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { oldestPeer, waysOfCluster, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
+import { oldestPeer, waysOfCluster, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import { ConfigError } from "@quorate/config/config-file.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import {
@@ -11,7 +11,7 @@ import {
   postgresRunsIn,
   releasesOf,
   whyNotRunningPostgres,
-} from "@quorate/proto/internal/peer-releases.ts";
+} from "@quorate/proto/peer-releases.ts";
 
 function installedSqlVersion(binDir: string): string | undefined {
   const cwd = path.dirname(binDir);

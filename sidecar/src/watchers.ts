@@ -5,7 +5,7 @@
  */
 
 import { randomUUID } from "node:crypto";
-import { untilBeatMs } from "@quorate/common/internal/ticker.ts";
+import { untilBeatMs } from "@quorate/common/ticker.ts";
 import {
   type AnswerRequest,
   type NodeStatus,
@@ -19,7 +19,7 @@ import {
   gatewayAnswerSchema,
   type Question,
   type WatchingGateway,
-} from "@quorate/proto/internal/gateway-questions.ts";
+} from "@quorate/proto/gateway-questions.ts";
 import { type Change, changeBetween, isAtRest, isCalm, isOverdue, routeOf } from "./status-news.ts";
 
 const minIntervalMs = 20;

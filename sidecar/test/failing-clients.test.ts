@@ -1,6 +1,6 @@
 /** When the reports of a gateway mean that its clients fail, and when that ends. */
-import type { ClientOutcomes } from "@quorate/proto/internal/client-outcomes.ts";
-import { noUsage } from "@quorate/proto/internal/query-usage.ts";
+import type { ClientOutcomes } from "@quorate/proto/client-outcomes.ts";
+import { noUsage } from "@quorate/proto/query-usage.ts";
 import t from "tap";
 import { lockTableWarning } from "../src/history/lock-table.ts";
 import { failureWarnings, type Spells, spellsAfter } from "../src/usage/failing-clients.ts";

@@ -9,7 +9,7 @@ import {
   writeFileSync,
 } from "node:fs";
 import { join } from "node:path";
-import type { HistoryRecord, Sample } from "@quorate/proto/internal/history-operations.ts";
+import type { HistoryRecord, Sample } from "@quorate/proto/history-operations.ts";
 import { test } from "tap";
 import type { Counters, LockSession } from "../src/history/activity.ts";
 import { DiskTrend } from "../src/history/disk-trend.ts";

@@ -1,5 +1,5 @@
 /** Which gateways a sidecar asks for their usage, and how much of it it keeps. */
-import { noUsage, type Usage, unpackUsage } from "@quorate/proto/internal/query-usage.ts";
+import { noUsage, type Usage, unpackUsage } from "@quorate/proto/query-usage.ts";
 import t from "tap";
 import { UsageCollector } from "../src/usage/usage-collector.ts";
 import { UsageSlices } from "../src/usage/usage-slices.ts";

@@ -3,10 +3,10 @@ import { chmodSync, cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { makeBundle } from "@quorate/config/internal/bundle-make.ts";
-import { unpack } from "@quorate/config/internal/bundle-unpack.ts";
-import { makeView } from "@quorate/config/internal/bundle-view.ts";
+import { unpack } from "@quorate/config/bundles/unpack.ts";
+import { makeView } from "@quorate/config/bundles/view.ts";
 import { defaultMajor } from "@quorate/config/majors.ts";
+import { makeBundle } from "@quorate/config/programs/bundles/make.ts";
 import { postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import { quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";

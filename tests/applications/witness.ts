@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { appendFileSync } from "node:fs";
 import net from "node:net";
 import tls from "node:tls";
-import { relay } from "@quorate/lab/internal/relay.ts";
+import { relay } from "@quorate/lab/servers/relay.ts";
 import { int32Bytes, saslMechanisms } from "@quorate/wire/build.ts";
 import { be, fe, sslRequestCode } from "@quorate/wire/codec.ts";
 import { readErrorFields } from "@quorate/wire/errors.ts";

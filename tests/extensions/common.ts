@@ -1,9 +1,9 @@
 /** What the two clusters of the suite "extensions" share. */
 import path from "node:path";
 import { poll, type RunResult, run } from "@quorate/common";
-import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import { makeBundle } from "@quorate/config/internal/bundle-make.ts";
-import { noUpstreamVariable } from "@quorate/config/internal/bundle-sources.ts";
+import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
+import { makeBundle } from "@quorate/config/programs/bundles/make.ts";
+import { noUpstreamVariable } from "@quorate/config/programs/bundles/sources.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, type TestCluster } from "@quorate/lab/clusters/cluster.ts";

@@ -1,6 +1,6 @@
 /** All extensions of the catalogue are added to one running cluster of three nodes, whose leader is killed under load. */
 
-import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
+import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { restored, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
 import { TestCluster } from "@quorate/lab/clusters/cluster.ts";

@@ -11,10 +11,10 @@ import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { parseRuleset } from "@quorate/consensus";
 import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import type { BuiltRelease } from "@quorate/lab/machines/releases.ts";
-import { parseEvent } from "@quorate/proto/internal/events.ts";
+import { parseEvent } from "@quorate/proto/coordination/events.ts";
 import { LeaseFile } from "@quorate/sidecar/budget/lease-file.ts";
+import type { SidecarNodeOptions } from "@quorate/sidecar/node-options.ts";
 import { loadStores } from "@quorate/sidecar/node-stores.ts";
-import type { SidecarNodeOptions } from "@quorate/sidecar/sidecar-node-types.ts";
 
 export const fixturesOf = (commit: string): string => path.join(import.meta.dirname, "fixtures", commit);
 

@@ -6,8 +6,8 @@ import { grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { changeSidecarConfig, start } from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, quorate, type Run, TestCluster } from "@quorate/lab/clusters/cluster.ts";
-import type { StockRestore, StockServer } from "@quorate/lab/internal/stock-server.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
+import type { StockRestore, StockServer } from "@quorate/lab/servers/stock-server.ts";
 import { connectSidecar } from "@quorate/proto";
 import type { Test } from "tap";
 

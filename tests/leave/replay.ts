@@ -14,7 +14,7 @@ import { createServer } from "node:net";
 import path from "node:path";
 import { lockDirectory, poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { StockServer } from "@quorate/lab/internal/stock-server.ts";
+import { StockServer } from "@quorate/lab/servers/stock-server.ts";
 import { type Test, test } from "tap";
 import { ensurePgbackrest } from "../../scripts/pgbackrest.ts";
 import { bin, leave, patience, refuses } from "./lib.ts";

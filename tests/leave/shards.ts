@@ -5,7 +5,7 @@ import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
-import { StockServer } from "@quorate/lab/internal/stock-server.ts";
+import { StockServer } from "@quorate/lab/servers/stock-server.ts";
 import { test } from "tap";
 import { bin, leave, patience, refuses } from "./lib.ts";
 

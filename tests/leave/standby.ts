@@ -7,7 +7,7 @@ import { grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done } from "@quorate/lab/clusters/cluster.ts";
-import { StockServer } from "@quorate/lab/internal/stock-server.ts";
+import { StockServer } from "@quorate/lab/servers/stock-server.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { test } from "tap";
 import {

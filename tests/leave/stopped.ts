@@ -8,7 +8,7 @@ import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { archiveNow, waitForBackups } from "@quorate/lab/clusters/backup-cluster.ts";
 import { done, quorate } from "@quorate/lab/clusters/cluster.ts";
-import { StockServer } from "@quorate/lab/internal/stock-server.ts";
+import { StockServer } from "@quorate/lab/servers/stock-server.ts";
 import { test } from "tap";
 import {
   asSuperuser,

@@ -2,7 +2,7 @@
 import { existsSync, mkdirSync, readFileSync, statfsSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { cgroupsOf, removeCgroups } from "@quorate/lab/internal/cgroups.ts";
+import { cgroupsOf, removeCgroups } from "@quorate/lab/kubernetes/cgroups.ts";
 import type { Test } from "tap";
 import { mb, type Sql } from "./filling.ts";
 

@@ -2,8 +2,8 @@
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf, run, runAsPostgres } from "@quorate/common";
-import { NewMachines, OldServer, valuesOf } from "@quorate/lab/internal/adoption.ts";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
+import { NewMachines, OldServer, valuesOf } from "@quorate/lab/machines/adoption.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import t, { type Test } from "tap";
 

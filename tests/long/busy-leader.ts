@@ -5,7 +5,7 @@ import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
-import { cgroupsOf, removeCgroups } from "@quorate/lab/internal/cgroups.ts";
+import { cgroupsOf, removeCgroups } from "@quorate/lab/kubernetes/cgroups.ts";
 import t, { type Test } from "tap";
 import { LabWriter, limits } from "../lib/lab-writer.ts";
 

@@ -1,14 +1,14 @@
 /** Automatic repairs don't act where they would cure nothing, and elections don't stall on a node that can't help. */
 import { isAlive, poll } from "@quorate/common";
 import { failedChecks } from "@quorate/consensus";
-import { hasBusierDisk } from "@quorate/consensus/internal/disk-speed.ts";
+import { hasBusierDisk } from "@quorate/consensus/disk-speed.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { whyNoLab } from "@quorate/lab/clusters/netlab.ts";
-import { ControlConnection } from "@quorate/sidecar/internal/control-client.ts";
-import { type ControlStatus, statusResultSchema } from "@quorate/sidecar/internal/control-protocol.ts";
+import { ControlConnection } from "@quorate/sidecar/control-client.ts";
+import { type ControlStatus, statusResultSchema } from "@quorate/sidecar/control-protocol.ts";
 import t, { type Test } from "tap";
 import { healAll } from "../../test-tools/torture/src/fault.ts";
 import { hangDiskAndSidecar } from "../../test-tools/torture/src/storage-faults.ts";

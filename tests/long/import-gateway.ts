@@ -10,7 +10,7 @@ import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { isFullLoad } from "@quorate/lab/load/pace.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
-import { importLocks } from "@quorate/proto/internal/import-route.ts";
+import { importLocks } from "@quorate/proto/tables/import-route.ts";
 import pg from "pg";
 import t from "tap";
 

@@ -5,9 +5,9 @@
  */
 
 import { join } from "node:path";
-import { waitForArchiver } from "@quorate/backup/internal/archiver-wait.ts";
+import { waitForArchiver } from "@quorate/backup/archiver-wait.ts";
 import { messageOf, poll, runAsPostgres } from "@quorate/common";
-import { ownSession } from "@quorate/common/internal/local-sql.ts";
+import { ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { failedChecks, isChecked } from "@quorate/consensus";
 import { gatewayUrl, paths } from "@quorate/control/providers/local/files.ts";
 import { formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";

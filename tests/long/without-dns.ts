@@ -8,7 +8,7 @@ import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "nod
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
-import { cacheRoot } from "@quorate/config/internal/cache.ts";
+import { cacheRoot } from "@quorate/config/programs/cache.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { Service } from "@quorate/lab/machines/site.ts";

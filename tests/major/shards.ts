@@ -12,7 +12,7 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import type { TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
-import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
+import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import { type Test, test } from "tap";
 import { command, inPlace, killNodes, runCommand, steps } from "../lib/in-place.ts";
 import { accounts, Bank } from "../shards/lib/bank.ts";

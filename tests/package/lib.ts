@@ -3,7 +3,7 @@ import * as fs from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { descendants, freePortRange, livePid, type OsUser, type RunResult, run } from "@quorate/common";
-import { cacheRoot } from "@quorate/config/internal/cache.ts";
+import { cacheRoot } from "@quorate/config/programs/cache.ts";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { machinePath } from "@quorate/lab/machines/npm-package.ts";
 import type { Test } from "tap";

@@ -1,7 +1,7 @@
 /** What shards know about a load and about release 0.1 outlasts changes of the cluster. Followers and reindexing, too. */
 import { codeOf, poll } from "@quorate/common";
-import { shareFirstObjects } from "@quorate/control/internal/first-objects.ts";
 import { gatewayUrl, openCluster } from "@quorate/control/providers/local/files.ts";
+import { shareFirstObjects } from "@quorate/control/shards/first-objects.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";

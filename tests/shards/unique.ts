@@ -10,7 +10,7 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { oneShard } from "@quorate/lab/servers/shards.ts";
-import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
+import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 import { test } from "tap";
 import { endedAt } from "../lib/interrupted.ts";

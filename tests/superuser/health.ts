@@ -1,7 +1,7 @@
 /** All that must work after an act of a superuser, each with a fresh login. */
 
 import { poll } from "@quorate/common";
-import { ownSession } from "@quorate/common/internal/local-sql.ts";
+import { ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, type TestCluster } from "@quorate/lab/clusters/cluster.ts";

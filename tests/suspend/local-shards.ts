@@ -6,7 +6,7 @@ import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorateBin } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
-import type { AuditEvent } from "@quorate/orchestrator/events.ts";
+import type { AuditEvent } from "@quorate/proto/coordination/events.ts";
 import t from "tap";
 
 const limits = { timeoutMs: 180_000, intervalMs: 5_000 };

@@ -1,7 +1,7 @@
 /** Five incidents are staged on the production layout, and each is diagnosed from the page alone. */
 import { poll, sleep } from "@quorate/common";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
-import { freshMs } from "@quorate/web/internal/insight.ts";
+import { freshMs } from "@quorate/web/insight.ts";
 import { test } from "tap";
 import { inspect, needsBrowser, openPage, openView, press, shows } from "../lib/browser.ts";
 import { connect, observerOf } from "../lib/incidents.ts";

@@ -32,7 +32,7 @@ export function addExtensions(program: Command): void {
       .addOption(jsonOption())
       .action(async (given: string, options: Options<"extension add">) => {
         // The process that continues an interrupted job has another working directory.
-        const { checkSource } = await import("@quorate/control/internal/extension-sources.ts");
+        const { checkSource } = await import("@quorate/control/extensions/sources.ts");
         await run(`extension ${verb}`, { ...options, source: checkSource(given) });
       });
   withSource(

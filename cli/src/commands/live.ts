@@ -1,6 +1,6 @@
 /** quorate doctor, sessions, locks, session, tables, indexes and vacuum */
 import { messageOf } from "@quorate/common";
-import { indexOrders, sessionStates, tableOrders } from "@quorate/control/internal/live-types.ts";
+import { indexOrders, sessionStates, tableOrders } from "@quorate/control/insight/live-types.ts";
 import { shareConnections } from "@quorate/proto";
 import { Argument, type Command, Option } from "commander";
 import type { Exit } from "../root.ts";

@@ -4,7 +4,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { pipeline } from "node:stream/promises";
-import { logLevels } from "@quorate/common/internal/log-search.ts";
+import { logLevels } from "@quorate/common/log-search.ts";
 import { bad } from "@quorate/control/error-codes.ts";
 import { type Command, Option } from "commander";
 import { Terminal } from "../format/terminal.ts";

@@ -24,7 +24,7 @@ import {
 } from "@quorate/control/deployment/places.ts";
 import { findCluster, leaveContext, type Target } from "@quorate/control/deployment/target.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
-import { findNode } from "@quorate/control/internal/deployment.ts";
+import { findNode } from "@quorate/control/providers/local/released-deployment.ts";
 import { type InitRequest, initNode, planFirstNode } from "@quorate/control/providers/machines/init.ts";
 import { joinNode, planJoin } from "@quorate/control/providers/machines/join.ts";
 import {
@@ -154,7 +154,7 @@ async function start(
   }
 }
 
-const adoption = () => import("@quorate/control/internal/adopt-first.ts");
+const adoption = () => import("@quorate/control/providers/machines/adopt/first-node.ts");
 
 async function checkAdoption(source: string, options: MachineOptions): Promise<void> {
   const { major, settings, access } = await (await adoption()).checkSource(
@@ -176,7 +176,7 @@ function invite({ node }: Welcome, tokens: readonly string[], { systemd }: Machi
 }
 
 export async function follow(url: string, options: MachineOptions): Promise<void> {
-  const { followPrimary } = await import("@quorate/control/internal/adopt-others.ts");
+  const { followPrimary } = await import("@quorate/control/providers/machines/adopt/other-nodes.ts");
   const result = await followPrimary(nodeDir(options.dir), url, options);
   say('It goes on following in the background. "quorate node init --adopt" takes over (docs/adopt.md).');
   await reporter().event({ kind: "ready", result });

@@ -1,6 +1,6 @@
 /** The commands that change a running cluster: nodes that come and go, its policy, its settings, its restarts. */
 
-import { absolutePolicy } from "@quorate/config/internal/policy-module.ts";
+import { absolutePolicy } from "@quorate/config/policy-module.ts";
 import { Argument, type Command, Option } from "commander";
 import { addSuspendAndResume, addUpgrade } from "./cluster.ts";
 import { seconds } from "./leadership.ts";

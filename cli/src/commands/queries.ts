@@ -1,6 +1,6 @@
 /** quorate queries and quorate tenants. */
 import { parseDuration } from "@quorate/common";
-import { queryOrders } from "@quorate/control/internal/queries-types.ts";
+import { queryOrders } from "@quorate/control/insight/queries-types.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import { clusterCommand, jsonOption, positiveInteger } from "./options.ts";
 import { run } from "./run.ts";

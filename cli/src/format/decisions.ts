@@ -1,6 +1,6 @@
 /** For people: what was decided, what would be, and by which policy. */
 import type { Result } from "@quorate/control/operations/index.ts";
-import { explainEvent, formatEvent } from "@quorate/proto/internal/events.ts";
+import { explainEvent, formatEvent } from "@quorate/proto/coordination/events.ts";
 
 export function printEvents(events: Result<"events">): void {
   for (const line of Array.isArray(events) ? events.map(formatEvent) : [explainEvent(events)]) {

@@ -1,6 +1,6 @@
 /** The readable output of quorate doctor. */
 import type { Target } from "@quorate/control/deployment/target.ts";
-import type { DoctorResult, Finding } from "@quorate/control/internal/live-types.ts";
+import type { DoctorResult, Finding } from "@quorate/control/insight/live-types.ts";
 import { commandFor, coverageLines, wrap } from "./layout.ts";
 
 const indent = " ".repeat(10);

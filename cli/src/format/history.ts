@@ -7,7 +7,7 @@ import type {
   Series,
   Usage,
   UsageChange,
-} from "@quorate/control/internal/history-types.ts";
+} from "@quorate/control/insight/history-types.ts";
 import { formatTable } from "@quorate/control/status/cluster-status.ts";
 
 const bars = "▁▂▃▄▅▆▇█";

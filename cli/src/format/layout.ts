@@ -1,6 +1,6 @@
 /** Tables and paragraphs that fit a terminal, and that are safe whatever clients have put into names and queries. */
 import type { Target } from "@quorate/control/deployment/target.ts";
-import type { Coverage } from "@quorate/control/internal/live-types.ts";
+import type { Coverage } from "@quorate/control/insight/live-types.ts";
 import { shellWord } from "@quorate/control/report.ts";
 
 export const width = Math.max(100, process.stdout.columns ?? 0);

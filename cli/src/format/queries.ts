@@ -6,7 +6,7 @@ import type {
   QueryInfo,
   TenantInfo,
   TenantsResult,
-} from "@quorate/control/internal/queries-types.ts";
+} from "@quorate/control/insight/queries-types.ts";
 import { formatTable } from "@quorate/control/status/cluster-status.ts";
 
 const longestQuery = 100;

@@ -9,9 +9,9 @@ import type {
   TablesResult,
   VacuumHolder,
   VacuumResult,
-} from "@quorate/control/internal/live-types.ts";
-import { briefTime, counted } from "@quorate/control/internal/remedies.ts";
-import { placeName } from "@quorate/control/internal/snapshot.ts";
+} from "@quorate/control/insight/live-types.ts";
+import { briefTime, counted } from "@quorate/control/insight/remedies.ts";
+import { placeName } from "@quorate/control/insight/snapshot.ts";
 import { type Column, commandFor, coverageLines, table, wrap } from "./layout.ts";
 import { sessionFacts } from "./sessions.ts";
 

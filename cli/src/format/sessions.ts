@@ -10,9 +10,9 @@ import type {
   Session,
   SessionsResult,
   SignalResult,
-} from "@quorate/control/internal/live-types.ts";
-import { briefTime, counted, describeSession, whoIs } from "@quorate/control/internal/remedies.ts";
-import { placeName } from "@quorate/control/internal/snapshot.ts";
+} from "@quorate/control/insight/live-types.ts";
+import { briefTime, counted, describeSession, whoIs } from "@quorate/control/insight/remedies.ts";
+import { placeName } from "@quorate/control/insight/snapshot.ts";
 import { type Column, commandFor, coverageLines, cut, table, width, wrap } from "./layout.ts";
 
 const maxGroups = 8;

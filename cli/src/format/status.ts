@@ -1,6 +1,6 @@
 /** The readable output of quorate status. */
 import { isDown } from "@quorate/control/deployment/observe.ts";
-import { growthLines } from "@quorate/control/internal/growth-view.ts";
+import { growthLines } from "@quorate/control/growth/view.ts";
 import { runningJobLines, workflowLines } from "@quorate/control/jobs/view.ts";
 import type { Result } from "@quorate/control/operations/index.ts";
 import { shellWord } from "@quorate/control/report.ts";

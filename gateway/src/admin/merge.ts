@@ -1,6 +1,6 @@
 /** Several workers' answers made one: rows added up or put behind each other, metrics sorted by name. */
 
-import { addReports, type UsageReport } from "@quorate/proto/internal/query-usage.ts";
+import { addReports, type UsageReport } from "@quorate/proto/query-usage.ts";
 import { Histogram, type Latency } from "../stats/histogram.ts";
 import type { Cell, Table } from "../stats/table.ts";
 

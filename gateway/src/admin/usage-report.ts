@@ -1,5 +1,5 @@
 /** What a worker tells a sidecar about its statements and tenants. `quorate queries` and `quorate history` show it. */
-import { addOutcomes, type ClientOutcomes } from "@quorate/proto/internal/client-outcomes.ts";
+import { addOutcomes, type ClientOutcomes } from "@quorate/proto/client-outcomes.ts";
 import {
   addRunning,
   addUsages,
@@ -8,7 +8,7 @@ import {
   type Usage,
   type UsageReport,
   usageLimits,
-} from "@quorate/proto/internal/query-usage.ts";
+} from "@quorate/proto/query-usage.ts";
 import type { Queries } from "../backend/queries.ts";
 import type { Table } from "../stats/table.ts";
 import { show } from "../stats/table.ts";

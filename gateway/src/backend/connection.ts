@@ -514,16 +514,6 @@ export class Connection implements LinkOwner {
     this.#frames.estimateMemory(estimate);
     this.#ownQueries.estimateMemory(estimate);
   }
-
-  // --- names of release 0.2
-
-  get tenancy(): ConnectionUsage {
-    return this.usage;
-  }
-
-  weigh(estimate: MemoryEstimate): void {
-    this.estimateMemory(estimate);
-  }
 }
 
 const lost = (reason: string): WireError => ({ severity: "FATAL", code: "08006", message: reason });

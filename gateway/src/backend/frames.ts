@@ -286,12 +286,6 @@ export class Frames {
   estimateMemory(estimate: MemoryEstimate): void {
     estimate.add(this.#carry.length);
   }
-
-  // --- names of release 0.2
-
-  weigh(estimate: MemoryEstimate): void {
-    this.estimateMemory(estimate);
-  }
 }
 
 const emptyBuffer: Buffer = Buffer.alloc(0);

@@ -114,10 +114,4 @@ export class Known {
     this.#functionsReadAtMs = nowMs;
     return true;
   }
-
-  // --- names of release 0.2
-
-  get surroundings(): DatabaseTraits {
-    return this.traits;
-  }
 }

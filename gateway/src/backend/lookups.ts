@@ -4,7 +4,7 @@
  */
 
 import type { WireError } from "@quorate/wire/errors.ts";
-import { quoteLiteral } from "@quorate/wire/internal/quote.ts";
+import { quoteLiteral } from "@quorate/wire/quote.ts";
 import { Job } from "./job.ts";
 import type { Pool } from "./pool.ts";
 

@@ -80,10 +80,4 @@ export class OwnQueries {
   estimateMemory(estimate: MemoryEstimate): void {
     this.#asked[0]?.estimateMemory(estimate);
   }
-
-  // --- names of release 0.2
-
-  weigh(estimate: MemoryEstimate): void {
-    this.estimateMemory(estimate);
-  }
 }

@@ -171,14 +171,4 @@ export class Prepared {
       estimate.statements(some);
     }
   }
-
-  // --- names of release 0.2
-
-  hasUnnamed(statement: Statement | undefined): void {
-    this.setUnnamed(statement);
-  }
-
-  weigh(estimate: MemoryEstimate): void {
-    this.estimateMemory(estimate);
-  }
 }

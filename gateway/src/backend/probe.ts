@@ -4,7 +4,7 @@
  */
 
 import { revocationsSql } from "@quorate/config/login-roles.ts";
-import { importSettingSql } from "@quorate/proto/internal/import-route.ts";
+import { importSettingSql } from "@quorate/proto/tables/import-route.ts";
 import { pins } from "../facts/statement-facts.ts";
 import { serverNamePrefix } from "./statements.ts";
 

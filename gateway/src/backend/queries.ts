@@ -5,7 +5,7 @@
  * in a batch, and the tables are updated when the batch is full, or before anybody reads them.
  */
 
-import { type Usage, usageLimits } from "@quorate/proto/internal/query-usage.ts";
+import { type Usage, usageLimits } from "@quorate/proto/query-usage.ts";
 import { withoutConstants } from "../facts/fingerprint.ts";
 import { kindOfStatement, Outcomes, type StatementKind } from "../stats/outcomes.ts";
 import type { Account } from "./account.ts";

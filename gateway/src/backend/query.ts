@@ -1,9 +1,9 @@
 /** What a worker counts of one query, whatever its constants are. */
-import type { StatementUsage } from "@quorate/proto/internal/query-usage.ts";
+import type { StatementUsage } from "@quorate/proto/query-usage.ts";
 import { bucketCount, bucketOfMs } from "../stats/histogram.ts";
 import { kindOfStatement, type StatementKind } from "../stats/outcomes.ts";
 
-export { fingerprintName } from "@quorate/proto/internal/query-usage.ts";
+export { fingerprintName } from "@quorate/proto/query-usage.ts";
 
 const noCounts = { calls: 0, errors: 0, rows: 0, totalMs: 0, shardCalls: 0 };
 

@@ -116,10 +116,4 @@ export class ServerSession {
   noteVoucher(voucher: Voucher | undefined): void {
     this.#voucher = voucher;
   }
-
-  // --- names of release 0.2
-
-  has(settings: Settings): void {
-    this.setSettings(settings);
-  }
 }

@@ -4,7 +4,7 @@
  */
 
 import { parameterStatus } from "@quorate/wire/build.ts";
-import { quoteIdentifier, quoteLiteral } from "@quorate/wire/internal/quote.ts";
+import { quoteIdentifier, quoteLiteral } from "@quorate/wire/quote.ts";
 import { mattersForParsing, nameLists } from "../facts/analyse.ts";
 import { parseReadLevel, type ReadLevel } from "../route/choose-follower.ts";
 

@@ -65,10 +65,4 @@ export class Target {
     this.#lastError = undefined;
     this.#retryAtMs = 0;
   }
-
-  // --- names of release 0.2
-
-  hasApplied(lsn: bigint): void {
-    this.noteApplied(lsn);
-  }
 }

@@ -2,7 +2,7 @@
  * The tenants that have taken a worker's servers the most time since its last report. The table has a fixed size, and
  * counting allocates nothing once its places are in use, however many tenants come.
  */
-import { longestTenantValue, type TenantUsage } from "@quorate/proto/internal/query-usage.ts";
+import { longestTenantValue, type TenantUsage } from "@quorate/proto/query-usage.ts";
 import { type SettingValues, tenantSetting } from "../facts/tenant-settings.ts";
 import { hashOf } from "../facts/words.ts";
 import type { Account } from "./account.ts";

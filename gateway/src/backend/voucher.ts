@@ -2,7 +2,7 @@
  * Reads what a leader tells a listening connection before it hands over (extension/src/clients/listeners.c). The next
  * leader can tell from it whether a notification was committed that this connection hasn't got. Pure.
  */
-import { quoteIdentifier, quoteLiteral } from "@quorate/wire/internal/quote.ts";
+import { quoteIdentifier, quoteLiteral } from "@quorate/wire/quote.ts";
 
 export const voucherParameter = "quorate_own.voucher";
 

@@ -1,7 +1,7 @@
 /** All pools of a worker, and what they need of it. */
 
 import { gatewayKey } from "@quorate/config/gateway-key.ts";
-import { meetingDatabase } from "@quorate/proto/internal/import-route.ts";
+import { meetingDatabase } from "@quorate/proto/tables/import-route.ts";
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Connection } from "../backend/connection.ts";
 import { limitsFor } from "../backend/limits-for.ts";

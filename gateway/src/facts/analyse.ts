@@ -1,5 +1,5 @@
 /** From libpg-query's tree to the facts of a statement. Runs once per text, off the hot path. Whatever it doesn't know is probed. */
-import { quoteIdentifier } from "@quorate/wire/internal/quote.ts";
+import { quoteIdentifier } from "@quorate/wire/quote.ts";
 import { mayCommit, nature } from "./nature.ts";
 import { type Effect, noEffect, pins, type StatementFacts, unparsed } from "./statement-facts.ts";
 import { writingFunctions } from "./words.ts";

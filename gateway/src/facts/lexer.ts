@@ -3,7 +3,7 @@
  * reads or writes rows and calls only functions known to leave the session alone? Anything else goes to the parser,
  * so a doubt is always resolved towards "parse".
  */
-import { skipComment, skipLine } from "@quorate/wire/internal/sql-words.ts";
+import { skipComment, skipLine } from "@quorate/wire/sql-words.ts";
 import {
   hashStart,
   hashStep,

@@ -1,7 +1,7 @@
 /** The words that the lexer knows. */
-import { WordSet } from "@quorate/wire/internal/sql-words.ts";
+import { WordSet } from "@quorate/wire/sql-words.ts";
 
-export { hashOf, hashStart, hashStep, WordSet } from "@quorate/wire/internal/sql-words.ts";
+export { hashOf, hashStart, hashStep, WordSet } from "@quorate/wire/sql-words.ts";
 
 /** First words of statements that read or write rows and have no effect on the session by themselves. */
 export const readWords = new WordSet(["select", "values", "table"]);

@@ -10,7 +10,7 @@ import {
   type ReplicationCommand,
   replicationCommand,
   type StartSlot,
-} from "@quorate/sharding/feed.ts";
+} from "@quorate/sharding/feed/index.ts";
 import { commandComplete, dataRow, rowDescription } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";

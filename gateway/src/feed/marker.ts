@@ -1,7 +1,7 @@
 /** When a stream writes a mark. */
 
 import { sleep } from "@quorate/common";
-import type { Merge } from "@quorate/sharding/feed.ts";
+import type { Merge } from "@quorate/sharding/feed/index.ts";
 import { BackgroundTask } from "./background-task.ts";
 import type { FeedContext } from "./context.ts";
 import { writeMark } from "./registry.ts";

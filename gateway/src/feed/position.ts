@@ -1,6 +1,6 @@
 /** The current position of a database's change feeds, which consumers get from pg_current_wal_lsn() and IDENTIFY_SYSTEM. */
 
-import { type Lsn, parseLsn } from "@quorate/sharding/feed.ts";
+import { type Lsn, parseLsn } from "@quorate/sharding/feed/index.ts";
 import { asFailure } from "../shards/connections/messages.ts";
 import type { ShardSession } from "../shards/connections/shard-session.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";

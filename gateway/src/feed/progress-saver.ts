@@ -1,6 +1,6 @@
 /** Keeps what the consumer has confirmed: first at home, and then in the slots (F3). */
 
-import { type Lsn, type Merge, Progress, type Saved } from "@quorate/sharding/feed.ts";
+import { type Lsn, type Merge, Progress, type Saved } from "@quorate/sharding/feed/index.ts";
 import { BackgroundTask } from "./background-task.ts";
 import type { FeedContext } from "./context.ts";
 import { saveFeed } from "./registry.ts";

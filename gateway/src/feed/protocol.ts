@@ -1,5 +1,5 @@
 /** The messages inside CopyData while a slot is read. */
-import type { Lsn } from "@quorate/sharding/feed.ts";
+import type { Lsn } from "@quorate/sharding/feed/index.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 
 export const xlogData = 0x77;

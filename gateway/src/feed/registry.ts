@@ -8,7 +8,7 @@ import {
   type Mark,
   positionOf,
   type Saved,
-} from "@quorate/sharding/feed.ts";
+} from "@quorate/sharding/feed/index.ts";
 import { literal } from "../backend/settings.ts";
 import { failure } from "../shards/connections/messages.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";

@@ -1,7 +1,7 @@
 /** Reads one shard's slot of a feed, and goes on with that shard's next leader. */
 
 import { sleep } from "@quorate/common";
-import { formatLsn, type Lsn, parseLsn, type ShardLog } from "@quorate/sharding/feed.ts";
+import { formatLsn, type Lsn, parseLsn, type ShardLog } from "@quorate/sharding/feed/index.ts";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { literal, quoteName } from "../backend/settings.ts";

@@ -4,7 +4,7 @@
  */
 
 import type { Parameter } from "@quorate/sharding";
-import { isOwnSlot, parseLsn } from "@quorate/sharding/feed.ts";
+import { isOwnSlot, parseLsn } from "@quorate/sharding/feed/index.ts";
 import { asFailure, unsupported } from "../shards/connections/messages.ts";
 import type { ShardSession } from "../shards/connections/shard-session.ts";
 import type { End } from "../shards/execution/context.ts";

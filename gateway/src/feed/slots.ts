@@ -8,7 +8,7 @@ import {
   type Lsn,
   parseLsn,
   positionOf,
-} from "@quorate/sharding/feed.ts";
+} from "@quorate/sharding/feed/index.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import { quoteName } from "../backend/settings.ts";
 import { asFailure, failure } from "../shards/connections/messages.ts";

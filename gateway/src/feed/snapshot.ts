@@ -1,7 +1,7 @@
 /** The snapshot of a new feed or of pg_export_snapshot(): one over all shards, which sessions of any gateway can import by its name. */
 
 import type { ShardName } from "@quorate/sharding";
-import type { FirstCopy } from "@quorate/sharding/feed.ts";
+import type { FirstCopy } from "@quorate/sharding/feed/index.ts";
 import { literal } from "../backend/settings.ts";
 import { failure, unsupported } from "../shards/connections/messages.ts";
 import { inOrder } from "../shards/connections/shard-order.ts";

@@ -8,10 +8,10 @@ import {
   parseCheckpoint,
   parseLsn,
   type StartSlot,
-} from "@quorate/sharding/feed.ts";
+} from "@quorate/sharding/feed/index.ts";
 import { commandComplete, message } from "@quorate/wire/build.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
-import { quoteReplicationLiteral } from "@quorate/wire/internal/quote.ts";
+import { quoteReplicationLiteral } from "@quorate/wire/quote.ts";
 import { quoteName } from "../backend/settings.ts";
 import { failure, unsupported } from "../shards/connections/messages.ts";
 import type { FeedState } from "../stats/feed-metrics.ts";

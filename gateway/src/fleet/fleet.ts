@@ -2,7 +2,7 @@
 import { readTlsFiles } from "@quorate/common";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import { type Access, clientCredentials, fixedCredentials } from "@quorate/proto";
-import { MapFollower } from "@quorate/proto/internal/fleet-follower.ts";
+import { MapFollower } from "@quorate/proto/tables/fleet-follower.ts";
 import { Job } from "../backend/job.ts";
 import type { Clients } from "../cluster/clients.ts";
 import { type Parcel, type Pass, refuseParcel } from "../cluster/departures.ts";

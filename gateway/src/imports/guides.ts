@@ -2,7 +2,7 @@
  * In a major upgrade no import copies PostgreSQL's own databases, but clients change roles there. So these go to the
  * cluster that serves the first imported database, their guide.
  */
-import { importSettingSql } from "@quorate/proto/internal/import-route.ts";
+import { importSettingSql } from "@quorate/proto/tables/import-route.ts";
 
 export const needsGuide = (database: string): boolean => database === "postgres" || database === "template1";
 

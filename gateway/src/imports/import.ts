@@ -1,7 +1,7 @@
 /** A database that is being imported: where the pools of its clients lead, and whether they wait. */
 
 import { hostPort } from "@quorate/common";
-import type { OldServer } from "@quorate/proto/internal/import-route.ts";
+import type { OldServer } from "@quorate/proto/tables/import-route.ts";
 import { clientContext } from "@quorate/wire/secure-context.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Pool } from "../backend/pool.ts";

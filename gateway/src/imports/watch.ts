@@ -11,7 +11,7 @@ import {
   type OldServer,
   oldServerSchema,
   watchName,
-} from "@quorate/proto/internal/import-route.ts";
+} from "@quorate/proto/tables/import-route.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { InternalResult } from "../backend/holder.ts";

@@ -1,5 +1,5 @@
 /** Reads NotificationResponse, and writes the statements that subscribe to channels. */
-import { quoteIdentifier } from "@quorate/wire/internal/quote.ts";
+import { quoteIdentifier } from "@quorate/wire/quote.ts";
 
 const channelAt = 9;
 

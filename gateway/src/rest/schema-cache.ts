@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { catalogStatement, readSchema, type Schema } from "@quorate/rest";
-import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 import type { Counts } from "./counts.ts";
 import { Line, plain } from "./line.ts";

@@ -1,7 +1,7 @@
 /** Who leads, in which term; the gateway sends nothing to anyone else. */
 import type { Announcement } from "@quorate/config/topology.ts";
 import type { SidecarClient } from "@quorate/proto";
-import type { GatewayAnswer } from "@quorate/proto/internal/gateway-questions.ts";
+import type { GatewayAnswer } from "@quorate/proto/gateway-questions.ts";
 import type { Endpoint } from "./endpoint.ts";
 
 export type FollowerEndpoint = Endpoint & {

@@ -9,7 +9,7 @@
  * A node whose release is too old would be misunderstood. Such a follower is left out, and such a leader has a refusal.
  */
 
-import { isTooOld, waysOfCluster, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
+import { isTooOld, waysOfCluster, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import type { Check } from "@quorate/consensus";
 import { eraOf, eraStep, isOfLaterEra } from "@quorate/consensus/era-terms.ts";
 import { type ReplayDelays, replayDelayOf } from "@quorate/consensus/leadership.ts";

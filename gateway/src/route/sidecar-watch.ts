@@ -3,7 +3,7 @@
 import { hostPort, learnAddresses, messageOf } from "@quorate/common";
 import { type Announcement, announcementSchema } from "@quorate/config/topology.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
-import { questionSchema } from "@quorate/proto/internal/gateway-questions.ts";
+import { questionSchema } from "@quorate/proto/gateway-questions.ts";
 import type { Config } from "../config/config.ts";
 import type { Answerer, LeaderSource, View } from "./leader-source.ts";
 import { emptyTable, nodeForgotten, sameView, statusSeen, streamLost, viewOf } from "./leader-table.ts";

@@ -890,18 +890,4 @@ export class Branch implements Waiter {
       serverLost(this, this.takeServer(), reason, lastError);
     }
   }
-
-  // --- names of release 0.2
-
-  get ties(): Pinning {
-    return this.pinning;
-  }
-
-  hasSeen(lsn: bigint): void {
-    this.noteSeen(lsn);
-  }
-
-  positionKnown(known: boolean): void {
-    this.setPositionKnown(known);
-  }
 }

@@ -153,10 +153,4 @@ export class Input {
   estimateMemory(estimate: MemoryEstimate): void {
     estimate.add(this.#inbox.length);
   }
-
-  // --- names of release 0.2
-
-  weigh(estimate: MemoryEstimate): void {
-    this.estimateMemory(estimate);
-  }
 }

@@ -341,16 +341,6 @@ export class Request {
     rest.#asked = this.#asked;
     return rest;
   }
-
-  // --- names of release 0.2
-
-  hasSeen(seen: Seen): void {
-    this.noteSeen(seen);
-  }
-
-  hasRun(possibly: boolean): void {
-    this.setMayHaveRun(possibly);
-  }
 }
 
 /**

@@ -89,12 +89,6 @@ export class SessionStatements {
     estimate.statements([this.#unnamed]);
     this.#told?.estimateMemory(estimate);
   }
-
-  // --- names of release 0.2
-
-  weigh(estimate: MemoryEstimate): void {
-    this.estimateMemory(estimate);
-  }
 }
 
 /** The shapes of rows, and types of parameters, that the client was told of. */
@@ -150,12 +144,6 @@ export class Told {
   estimateMemory(estimate: MemoryEstimate): void {
     estimate.statements(this.#rows?.keys());
     estimate.statements(this.#types?.keys());
-  }
-
-  // --- names of release 0.2
-
-  weigh(estimate: MemoryEstimate): void {
-    this.estimateMemory(estimate);
   }
 }
 

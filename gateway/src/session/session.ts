@@ -201,18 +201,4 @@ export class Session implements LinkOwner {
     this.statements.estimateMemory(estimate);
     this.#transaction?.estimateMemory(estimate);
   }
-
-  // --- names of release 0.2
-
-  hasProcessId(processId: number): void {
-    this.setProcessId(processId);
-  }
-
-  has(link: Link): void {
-    this.setLink(link);
-  }
-
-  weigh(estimate: MemoryEstimate): void {
-    this.estimateMemory(estimate);
-  }
 }

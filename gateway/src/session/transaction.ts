@@ -152,10 +152,4 @@ export class Transaction {
       estimate.add(change === "reset-all" ? 0 : change.name.length + (change.value?.length ?? 0), 1);
     }
   }
-
-  // --- names of release 0.2
-
-  weigh(estimate: MemoryEstimate): void {
-    this.estimateMemory(estimate);
-  }
 }

@@ -8,7 +8,7 @@ import {
   type ClientFailure,
   type ClientOutcomes,
   maxFailureEntries,
-} from "@quorate/proto/internal/client-outcomes.ts";
+} from "@quorate/proto/client-outcomes.ts";
 import { readErrorFields } from "@quorate/wire/errors.ts";
 
 /** `control` statements work whatever the database suffers from, so their success would hide the others' failures. */

@@ -63,16 +63,6 @@ export class SharedCommands {
   passOn(words: readonly string[], from: Channel, here: Here): Promise<Answered> {
     return together(here(words), [from === this.#older ? this.#newer : this.#older], words);
   }
-
-  // --- names of release 0.2
-
-  hasOlder(channel: Channel): void {
-    this.setOlder(channel);
-  }
-
-  hasNewer(channel: Channel): void {
-    this.setNewer(channel);
-  }
 }
 
 async function together(

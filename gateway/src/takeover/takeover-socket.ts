@@ -6,7 +6,7 @@ import { closeSync, rmSync } from "node:fs";
 import * as net from "node:net";
 import { deserialize, serialize } from "node:v8";
 import type { Logger } from "@quorate/common";
-import { oldestPeer } from "@quorate/common/internal/upgrade-window.ts";
+import { oldestPeer } from "@quorate/common/upgrade-window.ts";
 import type { Parcel, Pass } from "../cluster/departures.ts";
 import type { Orders } from "../cluster/orders.ts";
 import { movingVersion } from "../session/moving.ts";

@@ -234,10 +234,4 @@ export class NativeLink implements ServerSideLink {
     }
     moved.startTls(context, already, () => secure(this));
   }
-
-  // --- names of release 0.2
-
-  has(id: number): void {
-    this.setId(id);
-  }
 }

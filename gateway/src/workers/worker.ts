@@ -279,10 +279,4 @@ export class Worker {
       this.shards?.close(stopping);
     });
   }
-
-  // --- names of release 0.2
-
-  get reception(): Acceptor {
-    return this.acceptor;
-  }
 }

@@ -1,5 +1,5 @@
 /** Fake shards with logs and slots: what the gateway's part of a change feed needs, without a server. */
-import { formatLsn, type Lsn, parseLsn, pgoutput } from "@quorate/sharding/feed.ts";
+import { formatLsn, type Lsn, parseLsn, pgoutput } from "@quorate/sharding/feed/index.ts";
 import { commandComplete, dataRow, message, readyForQuery, rowDescription } from "@quorate/wire/build.ts";
 import { be, fe, int32, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { readStatus, xlogDataBytes } from "../../src/feed/protocol.ts";

@@ -7,7 +7,7 @@ import {
   importSettings,
   meetingDatabase,
   type OldServer,
-} from "@quorate/proto/internal/import-route.ts";
+} from "@quorate/proto/tables/import-route.ts";
 import pg from "pg";
 
 type Side = "old" | "new";

@@ -1,5 +1,5 @@
 /** Tenants that name themselves for one transaction, as row-level security wants it. It is run with and without shards. */
-import { usageReportSchema } from "@quorate/proto/internal/query-usage.ts";
+import { usageReportSchema } from "@quorate/proto/query-usage.ts";
 import type pg from "pg";
 import type { Test } from "tap";
 import { runCommand } from "../../src/admin/commands.ts";

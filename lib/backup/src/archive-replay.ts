@@ -23,7 +23,7 @@ import {
   socketDirectorySetting,
   watchCheckpoint,
 } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import pg from "pg";
 import { commandWord } from "./archive-command.ts";
 import { type Limits, limitsIn } from "./control-file.ts";

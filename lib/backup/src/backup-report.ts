@@ -1,6 +1,6 @@
 /** What a node tells about backups in its status (NodeStatus.backup), as JSON; and the picture that all of them make. */
 import { formatBytes } from "@quorate/common";
-import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
+import { isInFuture } from "@quorate/common/wrong-clocks.ts";
 import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
 import { z } from "zod";
 import type { RepositoryRole } from "./pgbackrest-conf.ts";

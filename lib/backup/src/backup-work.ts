@@ -1,7 +1,7 @@
 /** The pieces of work: a backup, a restore test, a verification. Each ends with an outcome, never with an exception. */
 import { join } from "node:path";
 import { libpqHost, messageOf, type PostgresOwner, run } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";

@@ -1,7 +1,7 @@
 /** Which files and tables a backup has found damaged. */
 
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { isInFuture } from "@quorate/common/wrong-clocks.ts";
 import type { BadFile } from "./backup-notes.ts";
 import type { Backup } from "./repository-info.ts";
 

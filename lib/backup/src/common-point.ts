@@ -9,10 +9,10 @@
 import { randomBytes } from "node:crypto";
 import type { Socket } from "node:net";
 import { codeOf, messageOf, sleep } from "@quorate/common";
-import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
-import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 import { waitForArchiver } from "./archiver-wait.ts";
 import { backupErrors } from "./error-codes.ts";

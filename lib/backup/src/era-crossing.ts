@@ -15,7 +15,7 @@ import { existsSync, readFileSync, statSync } from "node:fs";
 import { readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { messageOf, type PostgresOwner, run } from "@quorate/common";
-import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
+import { quoteConfigValue } from "@quorate/wire/quote.ts";
 import { commandWord } from "./archive-command.ts";
 import { replaceEndOfAutoConf } from "./auto-conf.ts";
 import { backupErrors } from "./error-codes.ts";

@@ -1,5 +1,5 @@
 /** Makes the control file of a new leader name its timeline, so that it can be backed up. */
-import { type LocalServer, localQuery } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery } from "@quorate/common/postgres/local-sql.ts";
 
 /** A checkpoint may have to write all buffers. */
 const checkpointTimeoutMs = 3_600_000;

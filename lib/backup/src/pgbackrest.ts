@@ -14,7 +14,7 @@ import {
   type RunResult,
   withCondition,
 } from "@quorate/common";
-import { ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
+import { ownSession, readsWithoutProof } from "@quorate/common/postgres/local-sql.ts";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { noAnswerExitCode } from "./archive-command.ts";
 import { type ArchiveListing, type ListedEntry, ListingBuilder, ListingReader } from "./archive-listing.ts";

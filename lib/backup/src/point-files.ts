@@ -9,7 +9,7 @@
 import { mkdir, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { formats, parseStored, stamped } from "@quorate/common";
-import { isStepBack } from "@quorate/common/internal/wrong-clocks.ts";
+import { isStepBack } from "@quorate/common/wrong-clocks.ts";
 import { type Point, type PointQuery, pointSchema } from "@quorate/config/restore-points.ts";
 import { z } from "zod";
 import { timeOfPoint } from "./common-point.ts";

@@ -3,7 +3,7 @@
  * as the follower has replayed the start of the backup's checkpoint. A follower that lags hasn't seen the checkpoint's
  * end by then, so it makes none, and pgBackRest would wait until its timeout.
  */
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 
 const periodMs = 2_000;
 

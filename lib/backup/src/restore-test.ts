@@ -2,8 +2,8 @@
 import { mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { codeOf, messageOf } from "@quorate/common";
-import { BundleStore } from "@quorate/config/internal/bundle-store.ts";
-import { viewedPrograms } from "@quorate/config/internal/bundle-view.ts";
+import { BundleStore } from "@quorate/config/bundles/store.ts";
+import { viewedPrograms } from "@quorate/config/bundles/view.ts";
 import type { ReplayClient } from "./archive-replay.ts";
 import type { BackupWork } from "./backup-work.ts";
 import { BackupError, backgroundNiceness } from "./pgbackrest.ts";

@@ -1,5 +1,5 @@
 /** Which backups a new one may build on, and which ones are removed. Lists are oldest first. Pure. */
-import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
+import { isInFuture } from "@quorate/common/wrong-clocks.ts";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
 import { areInOneEra } from "./histories.ts";
 import type { Backup } from "./repository-info.ts";

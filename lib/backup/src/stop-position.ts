@@ -4,7 +4,7 @@
  * Postgres would replay on, up to the first later commit. But DROP DATABASE, DROP TABLESPACE, ALTER DATABASE SET
  * TABLESPACE and setval() act before their commit, so the copy would show what was done after the moment.
  */
-import { isStepBack } from "@quorate/common/internal/wrong-clocks.ts";
+import { isStepBack } from "@quorate/common/wrong-clocks.ts";
 import { defaultSegmentBytes } from "./wal-archive.ts";
 import { type TimedRecord, timedRecords } from "./wal-times.ts";
 

@@ -8,7 +8,6 @@ export { cacheRoot } from "./cache-root.ts";
 export * from "./certificates.ts";
 export * from "./checkpoint-watch.ts";
 export { type ChildExit, ChildRunner, type ChildSpec, restartPauseMs } from "./child-runner.ts";
-export { OnDemand, Supervised, type SupervisedOptions } from "./compat/child-runner.ts";
 export * from "./conditions.ts";
 export * from "./disk-room.ts";
 export * from "./durable-file.ts";

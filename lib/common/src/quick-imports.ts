@@ -3,29 +3,24 @@
  * takes up to half of the time. Most answers are plain, or the same as before. This file imports nothing of ours.
  */
 const { findPackageJSON, registerHooks } = process.getBuiltinModule("node:module");
-const { readFileSync, realpathSync } = process.getBuiltinModule("node:fs");
+const { realpathSync } = process.getBuiltinModule("node:fs");
 const { pathToFileURL } = process.getBuiltinModule("node:url");
 
 type Resolved = import("node:module").ResolveFnOutput;
 
-type Workspace = { readonly url: URL; readonly exports: Readonly<Record<string, unknown>> };
+const sourceFolders = new Map<string, URL>();
 
-const workspaces = new Map<string, Workspace>();
-
-/** Our workspaces list each exported file by name. Undefined: Node has to resolve the name, or to refuse it. */
+/** A workspace exports its folder src/, and its own name stands for index.ts. Undefined for another package. */
 function inWorkspace(name: string, parentURL: string): string | undefined {
   if (!name.startsWith("@quorate/")) {
     return undefined;
   }
   const workspace = name.split("/", 2).join("/");
-  let found = workspaces.get(workspace);
-  if (found === undefined) {
-    const file = realpathSync.native(findPackageJSON(workspace, parentURL) ?? "");
-    found = { url: pathToFileURL(file), exports: JSON.parse(readFileSync(file, "utf8")).exports ?? {} };
-    workspaces.set(workspace, found);
-  }
-  const target = found.exports[`.${name.slice(workspace.length)}`];
-  return typeof target === "string" && target.endsWith(".ts") ? new URL(target, found.url).href : undefined;
+  const folder =
+    sourceFolders.get(workspace) ??
+    new URL("src/", pathToFileURL(realpathSync.native(findPackageJSON(workspace, parentURL) ?? "")));
+  sourceFolders.set(workspace, folder);
+  return new URL(name.slice(workspace.length + 1) || "index.ts", folder).href;
 }
 
 /** After the function that it returns has been called, Node resolves every name by itself again. */

@@ -9,7 +9,7 @@ import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { getCallSites } from "node:util";
 import { messageOf } from "@quorate/common";
-import { type Policy, policyFromModule } from "@quorate/consensus/internal/policy.ts";
+import { type Policy, policyFromModule } from "@quorate/consensus/policy.ts";
 import { orchestratorErrors } from "./orchestrator-error-codes.ts";
 
 const modulePattern = /^(.*\.[mc]?[jt]s)(?::(.*))?$/s;

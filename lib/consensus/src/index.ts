@@ -22,7 +22,6 @@ export {
   withLife,
 } from "./cohort-change.ts";
 export { type DryRun, dryRunCohortChange } from "./cohort-dry-run.ts";
-export * from "./compat/index.ts";
 export { initialCoordinator, stepCoordinator } from "./coordinator.ts";
 export {
   type Call,
@@ -94,6 +93,7 @@ export { type BadPage, type Delays, type ExtensionState, hasBadPages, type Pages
 export type {
   ControlCommand,
   ControlResult,
+  FenceReport,
   Following,
   NodeAnswer,
   NodeEffect,
@@ -183,6 +183,7 @@ export { whyNotStopped } from "./spare.ts";
 export { strainMs, strainOf } from "./strain.ts";
 export {
   type CoordinatorId,
+  comparePositions,
   coordinatorId,
   formatLsn,
   formatPosition,

@@ -1,6 +1,6 @@
 /** Errors of the command line. */
 import { defineErrors } from "@quorate/common";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 
 export const cliErrors = defineErrors({
   adoption_blocked: {

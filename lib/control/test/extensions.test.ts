@@ -1,4 +1,4 @@
-import { withBundles } from "@quorate/config/internal/bundle-list.ts";
+import { withBundles } from "@quorate/config/bundles/list.ts";
 import t from "tap";
 import { mergeAnswers } from "../src/extensions/list.ts";
 import { judgeSuccessors } from "../src/extensions/next-major.ts";

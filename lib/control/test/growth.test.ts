@@ -5,14 +5,10 @@
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { parseDuration, parseSize } from "@quorate/common";
-import {
-  defaultGrowthSettings,
-  emptyGrowthMemory,
-  type GrowthSettings,
-} from "@quorate/config/internal/growth.ts";
-import type { Weights } from "@quorate/sharding/internal/weights.ts";
+import { defaultGrowthSettings, emptyGrowthMemory, type GrowthSettings } from "@quorate/config/growth.ts";
 import { evenRanges } from "@quorate/sharding/map.ts";
 import { spanOf } from "@quorate/sharding/ranges.ts";
+import type { Weights } from "@quorate/sharding/weights.ts";
 import t from "tap";
 import type { Facts, ShardFacts } from "../src/growth/decide/facts.ts";
 import { nextGrowth, withoutFacts } from "../src/growth/decide/next.ts";

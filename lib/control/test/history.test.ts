@@ -1,5 +1,5 @@
 /** The times of `quorate history`, and how it merges the replies of nodes. */
-import type { NodeSummary, Side } from "@quorate/proto/internal/history-operations.ts";
+import type { NodeSummary, Side } from "@quorate/proto/history-operations.ts";
 import { test } from "tap";
 import { type Answer, mergeHistory } from "../src/insight/history-merge.ts";
 import { rangeOf } from "../src/insight/history-period.ts";

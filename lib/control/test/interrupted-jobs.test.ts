@@ -4,7 +4,7 @@
  */
 import assert from "node:assert/strict";
 import path from "node:path";
-import { bundlesIn } from "@quorate/config/internal/bundle-list.ts";
+import { bundlesIn } from "@quorate/config/bundles/list.ts";
 import t from "tap";
 import { Run } from "../src/jobs/runner.ts";
 import { writeClusterFile } from "../src/providers/local/files.ts";

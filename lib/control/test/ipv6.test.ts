@@ -1,10 +1,10 @@
 /** IPv6 addresses, from what a user types to what nodes tell each other. tests/clouds/ipv6.ts has real nodes. */
 import { X509Certificate } from "node:crypto";
 import { certify, hostPort, newAuthority, newKey, splitHostPort } from "@quorate/common";
-import { orchestratorConfigSchema } from "@quorate/config/internal/orchestrator-config.ts";
 import { isCertificateGood } from "@quorate/config/machine-files.ts";
+import { orchestratorConfigSchema } from "@quorate/config/orchestrator-config.ts";
 import { nodeId } from "@quorate/consensus";
-import { addressOf, addressProperties } from "@quorate/proto/internal/addresses.ts";
+import { addressOf, addressProperties } from "@quorate/proto/coordination/addresses.ts";
 import { checkServer, serverNameFor } from "@quorate/proto/tls.ts";
 import { test } from "tap";
 import { formatAddress, parseAddresses } from "../src/deployment/places.ts";

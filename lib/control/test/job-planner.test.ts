@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { clusterRecordSchema, emptyRecord } from "@quorate/config/cluster-record.ts";
 import type { Job, JobChange, Runner } from "@quorate/config/jobs.ts";
-import { changeJobs, jobsOf } from "@quorate/proto/internal/job-planner.ts";
+import { changeJobs, jobsOf } from "@quorate/proto/tables/job-planner.ts";
 import t from "tap";
 
 const runner = (isController: boolean): Runner => ({

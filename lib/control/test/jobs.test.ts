@@ -2,8 +2,8 @@
 import { setImmediate } from "node:timers/promises";
 import { poll } from "@quorate/common";
 import type { Job, JobOutput } from "@quorate/config/jobs.ts";
-import { changeJobs } from "@quorate/proto/internal/job-planner.ts";
 import type { RequestOf } from "@quorate/proto/management.ts";
+import { changeJobs } from "@quorate/proto/tables/job-planner.ts";
 import t from "tap";
 import { z } from "zod";
 import { mergePlans } from "../src/deployment/each-shard.ts";

@@ -1,4 +1,4 @@
-import { hbaOfAccess } from "@quorate/config/internal/stock-hba.ts";
+import { hbaOfAccess } from "@quorate/config/stock-hba.ts";
 import t from "tap";
 import { stockPostgresqlConf, withoutNodeSettings, withSettings } from "../src/leave/stock-settings.ts";
 

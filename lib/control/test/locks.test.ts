@@ -1,5 +1,5 @@
 /** From the reports of servers and gateways to sessions, trees of locks and findings. */
-import type { BackendReport, LockReport } from "@quorate/proto/internal/inspection.ts";
+import type { BackendReport, LockReport } from "@quorate/proto/inspection.ts";
 import t from "tap";
 import { lockFindings } from "../src/insight/findings.ts";
 import { joinSessions } from "../src/insight/join-sessions.ts";

@@ -2,7 +2,7 @@
 import { mkdirSync, mkdtempSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { dateLines, matchesFilter, searchLog } from "@quorate/common/internal/log-search.ts";
+import { dateLines, matchesFilter, searchLog } from "@quorate/common/log-search.ts";
 import t from "tap";
 import { openCluster, paths, writeCluster } from "../src/providers/local/files.ts";
 import { planCluster } from "../src/providers/local/plan.ts";

@@ -1,4 +1,4 @@
-import { raiseSequences } from "@quorate/common/internal/raise-sequences.ts";
+import { raiseSequences } from "@quorate/common/postgres/raise-sequences.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { column, Sessions } from "../src/shards/sessions.ts";

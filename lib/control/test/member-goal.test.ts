@@ -1,6 +1,6 @@
 /** The goal of a cohort after a change of its members, whoever lists them. */
 
-import { parsePolicy, rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { parsePolicy, rulesetFor } from "@quorate/config/policy-text.ts";
 import { builtInPolicies, nodeId } from "@quorate/consensus";
 import t from "tap";
 import type { ClusterNode } from "../src/deployment/deployment.ts";

@@ -2,8 +2,8 @@
 import { chmodSync, mkdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { poll } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import { unsafeChecksSql } from "@quorate/common/internal/unsafe-checks.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { unsafeChecksSql } from "@quorate/common/postgres/unsafe-checks.ts";
 import { binDirectory, makeCluster } from "@quorate/lab/servers/cluster.ts";
 import { startRawShards, startShardServer } from "@quorate/lab/servers/shards.ts";
 import pg from "pg";

@@ -1,5 +1,5 @@
-import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
 import { defaultFleetMajor } from "@quorate/config/majors.ts";
+import { pinnedReleases } from "@quorate/config/programs/postgres/release.ts";
 import { test } from "tap";
 import { securityWarning, securityWarnings } from "../src/status/postgres-security.ts";
 import { judgeSecurity } from "../src/upgrades/major/check.ts";

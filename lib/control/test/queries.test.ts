@@ -5,7 +5,7 @@ import {
   type StatementUsage,
   type TenantUsage,
   trimUsage,
-} from "@quorate/proto/internal/query-usage.ts";
+} from "@quorate/proto/query-usage.ts";
 import t from "tap";
 import { tenantFindings } from "../src/insight/findings.ts";
 import { queriesOf, tenantsOf } from "../src/insight/queries.ts";

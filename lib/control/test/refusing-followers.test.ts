@@ -2,7 +2,7 @@
 import type { Check } from "@quorate/consensus";
 import { followerStatus, leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import t from "tap";
 import { statusFindings } from "../src/insight/status-findings.ts";
 import { outlastRefusals, refusalsAmong, requireSessions } from "../src/nodes/refusing-followers.ts";

@@ -1,6 +1,6 @@
 /** What `up`, `status` and `region promote` make of regions. */
 
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { formatRuleset, lsn, nodeId, term } from "@quorate/consensus";
 import { statusOf } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";

@@ -3,7 +3,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import path from "node:path";
 import { isAlive, parseMoment } from "@quorate/common";
-import { Coverage, newAnswer, Tally, uncomparedReason } from "@quorate/sharding/internal/replay.ts";
+import { Coverage, newAnswer, Tally, uncomparedReason } from "@quorate/sharding/replay/index.ts";
 import t, { type Test } from "tap";
 import { cliErrors } from "../src/error-codes.ts";
 import { TemporaryClusters } from "../src/providers/local/temporary.ts";

@@ -2,11 +2,11 @@
 import { mkdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
+import { manifestFile } from "@quorate/config/bundle.ts";
+import { withBundles } from "@quorate/config/bundles/list.ts";
+import { BundleStore } from "@quorate/config/bundles/store.ts";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
-import { manifestFile } from "@quorate/config/internal/bundle.ts";
-import { withBundles } from "@quorate/config/internal/bundle-list.ts";
-import { BundleStore } from "@quorate/config/internal/bundle-store.ts";
-import { pausedSetting, withoutPaused } from "@quorate/config/internal/paused-libraries.ts";
+import { pausedSetting, withoutPaused } from "@quorate/config/paused-libraries.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import t, { type Test } from "tap";

@@ -1,12 +1,12 @@
 /** Who leads next when an operator asks for a change. */
 
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { formatRuleset } from "@quorate/consensus";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { followerStatus, leaderStatus } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { addressProperties } from "@quorate/proto/internal/addresses.ts";
-import { look, noMemory, type WatchedFacts } from "@quorate/proto/internal/observe.ts";
+import { addressProperties } from "@quorate/proto/coordination/addresses.ts";
+import { look, noMemory, type WatchedFacts } from "@quorate/proto/coordination/observe.ts";
 import t from "tap";
 import { chooseSuccessor } from "../src/leader/successor.ts";
 

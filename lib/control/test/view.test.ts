@@ -3,7 +3,7 @@ import { term } from "@quorate/consensus";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
 import { repairPauseMs } from "@quorate/orchestrator/orchestrator.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { reopenPauseMs } from "@quorate/proto/internal/cohort-watcher.ts";
+import { reopenPauseMs } from "@quorate/proto/coordination/cohort-watcher.ts";
 import t from "tap";
 import { formatPicture, isWhole, pictureOf, type Sighting } from "../src/status/cluster-status.ts";
 import {

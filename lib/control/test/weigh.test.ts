@@ -1,5 +1,5 @@
 import { startShards } from "@quorate/lab/servers/shards.ts";
-import { heaviestKey, sumOf } from "@quorate/sharding/internal/weights.ts";
+import { heaviestKey, sumOf } from "@quorate/sharding/weights.ts";
 import { test } from "tap";
 import { Sessions } from "../src/shards/sessions.ts";
 import { weighSize } from "../src/shards/weigh.ts";

@@ -1,6 +1,6 @@
 /** The rows of operations.ts for the bundles of extensions (docs/internals/decisions/0060). */
-import { bundleManifestSchema, bundleNameSchema } from "@quorate/config/internal/bundle.ts";
-import { listedBundleSchema, sha256Schema } from "@quorate/config/internal/bundle-list.ts";
+import { bundleManifestSchema, bundleNameSchema } from "@quorate/config/bundle.ts";
+import { listedBundleSchema, sha256Schema } from "@quorate/config/bundles/list.ts";
 import { z } from "zod";
 
 const nothing = z.object({});

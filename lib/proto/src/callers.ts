@@ -5,7 +5,7 @@
 import dns from "node:dns";
 import { createServer, type Server, type Socket } from "node:net";
 import { codeOf } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 
 export type UnknownLimits = {
   /** From one address, and in all. */

@@ -1,5 +1,5 @@
 /** The operations of a major upgrade in place (docs/internals/decisions/0023). */
-import { listedBundleSchema } from "@quorate/config/internal/bundle-list.ts";
+import { listedBundleSchema } from "@quorate/config/bundles/list.ts";
 import { z } from "zod";
 
 const text = z.string();

@@ -3,7 +3,7 @@
  * request and its reply. A later release may add rows and optional fields.
  */
 
-import { logLevels } from "@quorate/common/internal/log-search.ts";
+import { logLevels } from "@quorate/common/log-search.ts";
 import {
   clusterRecordSchema,
   restSettingsSchema,
@@ -12,8 +12,8 @@ import {
   sleepSettingsSchema,
 } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
-import { growthReportSchema } from "@quorate/config/internal/growth.ts";
-import { importReportSchema, importSpecSchema } from "@quorate/config/internal/import-spec.ts";
+import { growthReportSchema } from "@quorate/config/growth.ts";
+import { importReportSchema, importSpecSchema } from "@quorate/config/import-spec.ts";
 import { jobChangeSchema, jobOutputSchema, jobsViewSchema } from "@quorate/config/jobs.ts";
 import { joinSpecSchema, welcomeSchema } from "@quorate/config/joining.ts";
 import {

@@ -3,7 +3,7 @@ import { globSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
 import path from "node:path";
 import { hostPort, livePid, parseCheckedJson, SecretFile, splitHostPort } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import {
   compareReleases,
   oldestPeer,
@@ -12,10 +12,10 @@ import {
   waysOfCluster,
   waysOfFleet,
   whyNotBeside,
-} from "@quorate/common/internal/upgrade-window.ts";
+} from "@quorate/common/upgrade-window.ts";
 import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
+import { type PeerAddress, peerAddresses } from "@quorate/config/cohort-addresses.ts";
 import { hostPaths, loadHostConfig, nodesAt, registerClusterName } from "@quorate/config/host-config.ts";
-import { type PeerAddress, peerAddresses } from "@quorate/config/internal/cohort-addresses.ts";
 import { readRulesetText } from "@quorate/config/node-formats.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";

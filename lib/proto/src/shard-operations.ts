@@ -6,7 +6,7 @@ import {
   growthReportSchema,
   growthSettingsSchema,
   recordedGrowthSchema,
-} from "@quorate/config/internal/growth.ts";
+} from "@quorate/config/growth.ts";
 import { isNumbered, topologySchema } from "@quorate/config/topology.ts";
 import { z } from "zod";
 

@@ -1,4 +1,4 @@
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { formatRuleset, type Observed, rankOf, term } from "@quorate/consensus";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";

@@ -1,5 +1,5 @@
 /** The only ways by which a client's text gets into a statement: as a quoted name, or as a parameter. */
-import { quoteIdentifier, quoteLiteral } from "@quorate/wire/internal/quote.ts";
+import { quoteIdentifier, quoteLiteral } from "@quorate/wire/quote.ts";
 import { Refusal } from "./errors.ts";
 
 /** The protocol has 65,535. A statement over shards needs a few for itself. */

@@ -10,8 +10,6 @@ export {
   type Order,
   stepCommit,
 } from "./commit.ts";
-export { type CopySplitter, copySplitter } from "./compat/copy-splitter.ts";
-export { searchForUpsert } from "./compat/upserts.ts";
 export { circumstancesSql, type Doubt, doubtsSql, hashesSql } from "./copy/doubts.ts";
 export { type CopyFiller, copyFiller, type Filling } from "./copy/filler.ts";
 export { CopyJoiner } from "./copy/joiner.ts";

@@ -2,9 +2,9 @@
 import { isDeepStrictEqual } from "node:util";
 import { messageOf } from "@quorate/common";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
+import { bundlesSetting } from "@quorate/config/bundles/list.ts";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
-import { bundlesSetting } from "@quorate/config/internal/bundle-list.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
 import { protectedSettings, shardSettings } from "@quorate/config/postgres-settings.ts";
 import { isNumbered } from "@quorate/config/topology.ts";

@@ -1,6 +1,6 @@
 /** The steps for spec.postgres.extensions. An extension that was added by a command, and not by a spec, is left alone. */
-import { bundlesIn, forMajor } from "@quorate/config/internal/bundle-list.ts";
-import { cataloguedName } from "@quorate/control/internal/extension-sources.ts";
+import { bundlesIn, forMajor } from "@quorate/config/bundles/list.ts";
+import { cataloguedName } from "@quorate/control/extensions/sources.ts";
 import { type Roster, type Shard, withDone, withoutDone } from "../roster.ts";
 import type { Facts, Steps } from "./facts.ts";
 

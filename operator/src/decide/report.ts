@@ -4,7 +4,7 @@ import type { V1Deployment, V2HorizontalPodAutoscaler } from "@kubernetes/client
 import { jobWarnings } from "@quorate/control/jobs/view.ts";
 import { alarmsOn, isLeaderUnknown, localHint } from "@quorate/control/status/advice.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
-import { refusesWrites } from "@quorate/proto/internal/disk-report.ts";
+import { refusesWrites } from "@quorate/proto/disk-report.ts";
 import { shardCountOf } from "../roster.ts";
 import { type Facts, factsOf, isWell, lateLeaderText } from "./facts.ts";
 import { spareNodes } from "./pods.ts";

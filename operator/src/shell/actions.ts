@@ -4,7 +4,6 @@ import { replacing } from "@quorate/config/logins-config.ts";
 import { restConfigSchema } from "@quorate/config/rest-config.ts";
 import type { Call } from "@quorate/control/operations/index.ts";
 import { outcomeIn, resultOf } from "@quorate/control/worker.ts";
-import { inOldPod } from "../compat/old-pod.ts";
 import type { Action } from "../decide/facts.ts";
 import { recordedLogins } from "../logins.ts";
 import { backupKey, suffixes } from "../names.ts";
@@ -35,10 +34,6 @@ async function inPod(
   const outcome = outcomeIn(stdout);
   if (outcome !== undefined) {
     return resultOf(outcome);
-  }
-  // A worker says at least that it has found the cluster.
-  if (stdout === "") {
-    return inOldPod(call, exec);
   }
   throw new Error(`"${name}" was interrupted in its pod. ${stderr.slice(-500)}`);
 }

@@ -20,7 +20,7 @@ import type { Call, Name, Result } from "@quorate/control/operations/index.ts";
 import { type ClusterPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { performInWorker } from "@quorate/control/worker.ts";
 import { type ConnectOptions, clientCredentials, connectSidecar, type NodeStatus } from "@quorate/proto";
-import { CohortWatcher } from "@quorate/proto/internal/cohort-watcher.ts";
+import { CohortWatcher } from "@quorate/proto/coordination/cohort-watcher.ts";
 import {
   type Description,
   manage,

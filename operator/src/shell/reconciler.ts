@@ -3,7 +3,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { type Logger, messageOf, sleep } from "@quorate/common";
-import { oldestPeer, type Ways, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
+import { oldestPeer, type Ways, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import type { BackupAccess } from "@quorate/config/cluster-backup.ts";
 import { usablePart } from "../decide/accept.ts";
 import { isWait, type Step } from "../decide/facts.ts";

@@ -12,8 +12,8 @@ import {
   registerClusterName,
 } from "@quorate/config/host-config.ts";
 import { clientCredentials, connectSidecar } from "@quorate/proto";
-import { CohortWatcher } from "@quorate/proto/internal/cohort-watcher.ts";
-import { MapFollower } from "@quorate/proto/internal/fleet-follower.ts";
+import { CohortWatcher } from "@quorate/proto/coordination/cohort-watcher.ts";
+import { MapFollower } from "@quorate/proto/tables/fleet-follower.ts";
 import { Gauge, Registry } from "prom-client";
 import { healthOf, startHttp } from "../http.ts";
 import { mapSource } from "./map-source.ts";

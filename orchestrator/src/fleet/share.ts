@@ -3,7 +3,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 import { hostPort, type Logger, sleep } from "@quorate/common";
 import type { FleetMap } from "@quorate/config/fleet-map.ts";
-import { usualSilentMs } from "@quorate/config/internal/orchestrator-config.ts";
+import { usualSilentMs } from "@quorate/config/orchestrator-config.ts";
 import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
 import type { SidecarClient } from "@quorate/proto";
 import { Orchestrator } from "../orchestrator.ts";

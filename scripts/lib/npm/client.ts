@@ -6,7 +6,7 @@ import { removeUnusedDeclarations } from "./declarations.ts";
 import { followImports } from "./imports.ts";
 
 /** The workspaces whose published modules the client offers. */
-const libraries = /^lib\/(?!control\/|backup\/)|^lib\/control\/src\/(?!compat\/)/;
+const libraries = /^lib\/(?!control\/|backup\/)/;
 /** Only their modules stay that the command line or a library needs. */
 const servers =
   "{gateway,sidecar,operator,services/{materializer,supervisor,web-server},services/web/src/page}";

@@ -1,8 +1,8 @@
 /** The patches that fix faults of PostgreSQL itself, each with its test (extension/patches/tests/README.md). */
 import { readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { type Patch, readChanges } from "@quorate/config/internal/postgres-plan.ts";
-import { defaultRelease } from "@quorate/config/internal/postgres-release.ts";
+import { type Patch, readChanges } from "@quorate/config/programs/postgres/plan.ts";
+import { defaultRelease } from "@quorate/config/programs/postgres/release.ts";
 
 export const fixTestsIn = (root: string): string => path.join(root, "extension/patches/tests");
 

@@ -6,7 +6,7 @@
 import { existsSync, globSync, mkdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
-import type { Patch } from "@quorate/config/internal/postgres-plan.ts";
+import type { Patch } from "@quorate/config/programs/postgres/plan.ts";
 
 const commentOrLiteral = /\/\*[^*]*\*+(?:[^/*][^*]*\*+)*\/|\/\/.*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'/g;
 

@@ -2,13 +2,13 @@
 import { writeFile } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { applyChanges, patchOptions, unpackSource } from "@quorate/config/internal/postgres-build.ts";
-import { hunkNames } from "@quorate/config/internal/postgres-hunks.ts";
-import type { Offers } from "@quorate/config/internal/postgres-offers.ts";
-import { type Changes, readChanges } from "@quorate/config/internal/postgres-plan.ts";
-import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
-import { ensureSource } from "@quorate/config/internal/postgres-source.ts";
-import { silent } from "@quorate/config/internal/progress.ts";
+import { applyChanges, patchOptions, unpackSource } from "@quorate/config/programs/postgres/build.ts";
+import { hunkNames } from "@quorate/config/programs/postgres/hunks.ts";
+import type { Offers } from "@quorate/config/programs/postgres/offers.ts";
+import { type Changes, readChanges } from "@quorate/config/programs/postgres/plan.ts";
+import { pinnedReleases } from "@quorate/config/programs/postgres/release.ts";
+import { ensureSource } from "@quorate/config/programs/postgres/source.ts";
+import { silent } from "@quorate/config/programs/progress.ts";
 
 const pinnedMajors = pinnedReleases.map(({ major }) => major);
 export const nextMajor = Math.max(...pinnedMajors) + 1;

@@ -3,7 +3,7 @@ import { mkdir, readdir, readFile, rename, symlink, writeFile } from "node:fs/pr
 import { machine } from "node:os";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { type Manifest, manifestName } from "@quorate/config/internal/release-manifest.ts";
+import { type Manifest, manifestName } from "@quorate/config/programs/release/manifest.ts";
 import { call } from "../deb-files.ts";
 import { repoRoot } from "../repo.ts";
 import { addInstallation, type Edition, pinnedNode, writeManifest } from "./installation.ts";

@@ -3,7 +3,7 @@ import { readdir, readFile, readlink } from "node:fs/promises";
 import path from "node:path";
 import { gunzipSync } from "node:zlib";
 import { codeOf } from "@quorate/common";
-import type { Component } from "@quorate/config/internal/release-manifest.ts";
+import type { Component } from "@quorate/config/programs/release/manifest.ts";
 import { packageUrl } from "./sbom.ts";
 
 /**

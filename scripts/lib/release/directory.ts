@@ -6,7 +6,7 @@ import { constants } from "node:os";
 import path from "node:path";
 import { pipeline } from "node:stream/promises";
 import { run } from "@quorate/common";
-import { checksumsName } from "@quorate/config/internal/archive-source.ts";
+import { checksumsName } from "@quorate/config/programs/release/archive-source.ts";
 import type { Artifact } from "./part.ts";
 import { sbomName, sbomText } from "./sbom.ts";
 

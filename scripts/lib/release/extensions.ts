@@ -2,8 +2,8 @@
 import { rm } from "node:fs/promises";
 import path from "node:path";
 import { codeOf, messageOf } from "@quorate/common";
-import { type BundleOptions, shippedBundle } from "@quorate/config/internal/bundle-make.ts";
-import type { Component } from "@quorate/config/internal/release-manifest.ts";
+import { type BundleOptions, shippedBundle } from "@quorate/config/programs/bundles/make.ts";
+import type { Component } from "@quorate/config/programs/release/manifest.ts";
 import { buildBundles, smallExtensions } from "../../build-bundles.ts";
 import { packageUrl } from "./sbom.ts";
 

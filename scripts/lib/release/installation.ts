@@ -2,16 +2,16 @@
 import { existsSync } from "node:fs";
 import { symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
-import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
-import { makeWrapper } from "@quorate/config/internal/private-root.ts";
-import type { Progress } from "@quorate/config/internal/progress.ts";
+import { pinnedReleases } from "@quorate/config/programs/postgres/release.ts";
+import { makeWrapper } from "@quorate/config/programs/private-root.ts";
+import type { Progress } from "@quorate/config/programs/progress.ts";
 import {
   type Component,
   glibcVersion,
   type Manifest,
   manifestName,
   nativeSourcesHash,
-} from "@quorate/config/internal/release-manifest.ts";
+} from "@quorate/config/programs/release/manifest.ts";
 import { ensurePostgres } from "../../build-postgres.ts";
 import { ensurePgbackrest } from "../../pgbackrest.ts";
 import { contentsOf } from "../deb.ts";

@@ -5,7 +5,7 @@
 import { existsSync, globSync } from "node:fs";
 import { copyFile, mkdir, realpath, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
-import type { Component } from "@quorate/config/internal/release-manifest.ts";
+import type { Component } from "@quorate/config/programs/release/manifest.ts";
 import { call, copy } from "../deb-files.ts";
 import { fromSource, missedUpdates } from "./debian-sources.ts";
 import { debianLibraries, osRelease } from "./part.ts";

@@ -1,7 +1,7 @@
 /** What the parts of a release have in common. */
 import { run } from "@quorate/common";
-import type { Progress } from "@quorate/config/internal/progress.ts";
-import type { Component } from "@quorate/config/internal/release-manifest.ts";
+import type { Progress } from "@quorate/config/programs/progress.ts";
+import type { Component } from "@quorate/config/programs/release/manifest.ts";
 import { call } from "../deb-files.ts";
 
 /** A file of a release. */

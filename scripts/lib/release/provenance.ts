@@ -1,7 +1,7 @@
 /** Decides whether the clone may be released: it must be a commit with a complete verdict (docs/internals/releasing.md). */
 import path from "node:path";
 import { run } from "@quorate/common";
-import { versionVariable } from "@quorate/config/internal/postgres-release.ts";
+import { versionVariable } from "@quorate/config/programs/postgres/release.ts";
 import { verdictCodes } from "../verdict.ts";
 
 export type Provenance = {

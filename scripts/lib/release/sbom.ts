@@ -1,5 +1,5 @@
 /** The list of a release's contents in CycloneDX's format, which scanners for known vulnerabilities read. Pure. */
-import type { Component } from "@quorate/config/internal/release-manifest.ts";
+import type { Component } from "@quorate/config/programs/release/manifest.ts";
 
 export const sbomName = "sbom.cdx.json";
 

@@ -38,7 +38,7 @@ import { letPostgresRead, writeJson } from "@quorate/control/providers/local/fil
 import { gatewayMain } from "@quorate/control/providers/local/programs.ts";
 import { linesTo, reportByDefault, warn } from "@quorate/control/report.ts";
 import { pgbackrestProgram, postgresPrograms } from "@quorate/control/upgrades/installation.ts";
-import { whyNotBesideHosts } from "@quorate/proto/internal/peer-releases.ts";
+import { whyNotBesideHosts } from "@quorate/proto/peer-releases.ts";
 import type { z } from "zod";
 import { digestOf } from "./digest.ts";
 import { takeKeys } from "./host-bucket.ts";

@@ -1,7 +1,7 @@
 /** On a host: a hash of a template's roles, schema and rows. Its WAL can't tell a change, because Quorate writes there, too. */
 import path from "node:path";
 import { libpqHost, run } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 

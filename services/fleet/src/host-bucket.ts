@@ -9,7 +9,7 @@ import { hostPaths, loadHostConfig, registerClusterName } from "@quorate/config/
 import { secretFiles } from "@quorate/config/machine-files.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withRepository } from "@quorate/control/backups/backup-source.ts";
-import { tryBucket } from "@quorate/control/internal/try-bucket.ts";
+import { tryBucket } from "@quorate/control/backups/try-bucket.ts";
 import { configOf, type Host } from "./host-nodes.ts";
 import type { Order } from "./orders.ts";
 

@@ -7,7 +7,7 @@ import { request } from "node:https";
 import path from "node:path";
 import { text } from "node:stream/consumers";
 import { codeOf, hostPort, messageOf, readTlsFiles } from "@quorate/common";
-import { waysOfFleet, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
+import { waysOfFleet, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { tenantNameSchema } from "@quorate/config/fleet-map.ts";
 import { hostNamed, hostPaths, hostPorts, sentHostConfigSchema } from "@quorate/config/host-config.ts";

@@ -1,7 +1,7 @@
 /** The register of a fleet: each cluster's seats, and how far its making or dropping has come. It lies beside the map. */
 
 import { checkFormat, formats, messageOf, parseStored, poll, stamped } from "@quorate/common";
-import { ownSession } from "@quorate/common/internal/local-sql.ts";
+import { ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import { nodesAt } from "@quorate/config/host-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
@@ -14,7 +14,7 @@ import {
   fleetTablesSql,
   putTenantsSql,
   removeTenantSql,
-} from "@quorate/proto/internal/fleet-tables.ts";
+} from "@quorate/proto/tables/fleet-tables.ts";
 import pg from "pg";
 import { clusterIn, type Fleet, openFleet, registerClusterOf, type Seated } from "./fleet-file.ts";
 import { type Kept, keptSchema } from "./kept.ts";

@@ -1,12 +1,12 @@
 /** Before a database's nodes stop: no more commits, and all earlier ones in an archive that has been checked. */
 
-import { waitForArchiver } from "@quorate/backup/internal/archiver-wait.ts";
+import { waitForArchiver } from "@quorate/backup/archiver-wait.ts";
 import { messageOf, poll, sleep } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { canFulfil, comparePositions, parseRule, parseRuleset } from "@quorate/consensus";
 import { grpcAddress, leaderNode, takeSightings } from "@quorate/control/deployment/observe.ts";
 import { withSocketOf } from "@quorate/control/deployment/superuser.ts";
-import type { ClusterNode, Shard } from "@quorate/control/internal/deployment.ts";
+import type { ClusterNode, Shard } from "@quorate/control/providers/local/released-deployment.ts";
 import { say } from "@quorate/control/report.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";

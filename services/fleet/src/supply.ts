@@ -3,7 +3,7 @@
  * after its node is removed. So the seats say what is left to do, and the map always has every node that counts.
  */
 import { nodesAt, type Seat } from "@quorate/config/host-config.ts";
-import { parsePolicy } from "@quorate/config/internal/policy-text.ts";
+import { parsePolicy } from "@quorate/config/policy-text.ts";
 import { builtInPolicies } from "@quorate/consensus";
 import type {
   MemberChange,
@@ -12,7 +12,7 @@ import type {
   NodeSupply,
 } from "@quorate/control/deployment/provider.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
-import type { ClusterNode, Shard } from "@quorate/control/internal/deployment.ts";
+import type { ClusterNode, Shard } from "@quorate/control/providers/local/released-deployment.ts";
 import { say } from "@quorate/control/report.ts";
 import { makeNodeAt, removeNodeAt, unfitHosts } from "./clusters.ts";
 import { clusterIn, type Fleet, openFleet, type Seated } from "./fleet-file.ts";

@@ -2,13 +2,13 @@
 
 import { on } from "node:events";
 import { hostPort, messageOf } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type {
   DiskAnswer,
   DiskQuestion,
   SlotAnswer,
   SlotQuestion,
-} from "@quorate/proto/internal/workflow-records.ts";
+} from "@quorate/proto/tables/workflow-records.ts";
 import type pg from "pg";
 import { type Server, withSession } from "./server.ts";
 

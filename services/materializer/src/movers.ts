@@ -1,5 +1,5 @@
 /** The kinds of workflows. */
-import { importSpecSchema } from "@quorate/config/internal/import-spec.ts";
+import { importSpecSchema } from "@quorate/config/import-spec.ts";
 import { importMover } from "./import/mover.ts";
 import { shardsMover } from "./import/shards.ts";
 import { materializeMover } from "./materialize/mover.ts";

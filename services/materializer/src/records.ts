@@ -1,5 +1,5 @@
 /** The workflows' records in the database "postgres" (sql/quorate_workflows/). */
-import { crashPrefix, unfinishedWorkflowsSql } from "@quorate/proto/internal/workflow-records.ts";
+import { crashPrefix, unfinishedWorkflowsSql } from "@quorate/proto/tables/workflow-records.ts";
 import type { Answer, OrderKind, Side, WorkflowRecord } from "@quorate/sharding/workflow.ts";
 import { materializerErrors } from "./error-codes.ts";
 import type { Session } from "./server.ts";

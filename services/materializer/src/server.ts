@@ -1,5 +1,5 @@
 /** A database that streams read or write, and sessions on it. */
-import type { NodeDisk } from "@quorate/proto/internal/workflow-records.ts";
+import type { NodeDisk } from "@quorate/proto/tables/workflow-records.ts";
 import pg from "pg";
 
 export type Server = {

@@ -2,7 +2,7 @@
 import { X509Certificate } from "node:crypto";
 import path from "node:path";
 import { type Logger, readTlsFiles } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { ShardList, type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";

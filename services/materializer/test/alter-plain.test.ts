@@ -1,6 +1,6 @@
 /** Columns get other types in a database without shards. It never becomes one, and is as it was afterwards. */
 import { codeOf, poll } from "@quorate/common";
-import { addShadowsSql, isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { addShadowsSql, isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 import tap, { test } from "tap";
 import { firstValue } from "./lib/shards.ts";

@@ -1,7 +1,7 @@
 /** A schema change ends an automatic reshard, where any other reshard refuses it. */
 import { codeOf, poll } from "@quorate/common";
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
-import { giveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { giveWaySql } from "@quorate/sharding/sql/sharding-extension.ts";
 import tap, { type Test, test } from "tap";
 import { firstValue, startLogicalShards } from "./lib/shards.ts";
 import { moversOn, Workbench } from "./lib/workbench.ts";

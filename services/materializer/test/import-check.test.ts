@@ -2,7 +2,7 @@
 import { chmod, chown, mkdtemp, readFile, stat, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
-import type { Finding, ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { Finding, ImportSpec } from "@quorate/config/import-spec.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import tap, { test } from "tap";
 import { checkImport } from "../src/import/check.ts";

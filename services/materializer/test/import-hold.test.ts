@@ -1,12 +1,7 @@
 /** What an import's mover tells gateways, and how it holds them. A plain session plays the gateway's watch. */
 import { codeOf, createLogger, poll } from "@quorate/common";
 import { startWithWorkflows } from "@quorate/lab/servers/plain.ts";
-import {
-  importLocks,
-  importSettingSql,
-  isClosedSql,
-  watchName,
-} from "@quorate/proto/internal/import-route.ts";
+import { importLocks, importSettingSql, isClosedSql, watchName } from "@quorate/proto/tables/import-route.ts";
 import tap, { type Test, test } from "tap";
 import { importMover } from "../src/import/mover.ts";
 import type { Turn } from "../src/mover.ts";

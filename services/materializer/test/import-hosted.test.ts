@@ -1,5 +1,5 @@
 /** A provider has schemas, tables and extensions that its administrator can neither read nor drop. */
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import tap, { test } from "tap";
 import { checkImport } from "../src/import/check.ts";
 import { longTest, rowsOf, startImports } from "./lib/imports.ts";

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { writeFile } from "node:fs/promises";
 import path from "node:path";
 import { codeOf, createLogger, poll } from "@quorate/common";
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import { startWithWorkflows } from "@quorate/lab/servers/plain.ts";
 import type pg from "pg";
 import tap, { type Test, test } from "tap";

@@ -1,7 +1,7 @@
 /** Pure: an action of the page is an operation, and its preview is that operation's dry run. */
 import { createHash } from "node:crypto";
 import { labelSchema, nodeIdSchema } from "@quorate/config/config-file.ts";
-import { policyPath } from "@quorate/config/internal/policy-module.ts";
+import { policyPath } from "@quorate/config/policy-module.ts";
 import { builtInPolicies } from "@quorate/consensus";
 import type { Call } from "@quorate/control/operations/index.ts";
 import { isNeeded } from "@quorate/control/status/advice.ts";

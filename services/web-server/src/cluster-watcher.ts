@@ -1,9 +1,9 @@
 /** Watches all shards for all viewers, and only while there are some. */
 
 import type { Logger } from "@quorate/common";
-import { mergeByTime } from "@quorate/common/internal/wrong-clocks.ts";
+import { mergeByTime } from "@quorate/common/wrong-clocks.ts";
 import { placesOf } from "@quorate/control/access/web-logins.ts";
-import type { Shard } from "@quorate/control/internal/deployment.ts";
+import type { Shard } from "@quorate/control/providers/local/released-deployment.ts";
 import type { Topics } from "@quorate/web/api.ts";
 import { ShardWatch } from "./shard-watch.ts";
 

@@ -1,19 +1,19 @@
 /** What the nodes don't tell by themselves: sessions, workflows, warnings, and what the orchestrators think. */
 
 import { hostPort } from "@quorate/common";
-import { ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
+import { ownSession, readsWithoutProof } from "@quorate/common/postgres/local-sql.ts";
 import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";
-import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
-import { growthOf } from "@quorate/control/internal/growth-view.ts";
-import type { Finding } from "@quorate/control/internal/live-types.ts";
-import { securityWarnings } from "@quorate/control/internal/postgres-security.ts";
-import { doubtMs } from "@quorate/control/internal/status-findings.ts";
+import { growthOf } from "@quorate/control/growth/view.ts";
+import type { Finding } from "@quorate/control/insight/live-types.ts";
+import { doubtMs } from "@quorate/control/insight/status-findings.ts";
 import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
+import { findNode, type Shard } from "@quorate/control/providers/local/released-deployment.ts";
 import { counted } from "@quorate/control/report.ts";
 import { doubtsOf } from "@quorate/control/shards/status.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { opinions } from "@quorate/control/status/explain.ts";
+import { securityWarnings } from "@quorate/control/status/postgres-security.ts";
 import { warningsOf } from "@quorate/control/status/versions.ts";
 import { allWorkflows, hasEnded, type Workflow } from "@quorate/control/workflows/records.ts";
 import { describeWorkflow, progressLine } from "@quorate/control/workflows/view.ts";

@@ -4,11 +4,11 @@
  */
 
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
-import { indexOrders, tableOrders } from "@quorate/control/internal/live-types.ts";
-import { queryOrders } from "@quorate/control/internal/queries-types.ts";
+import { indexOrders, tableOrders } from "@quorate/control/insight/live-types.ts";
+import { queryOrders } from "@quorate/control/insight/queries-types.ts";
 import type { Call } from "@quorate/control/operations/index.ts";
 import type { Role } from "@quorate/web/api.ts";
-import { freshMs, periodsMs, type Question, type Signal } from "@quorate/web/internal/insight.ts";
+import { freshMs, periodsMs, type Question, type Signal } from "@quorate/web/insight.ts";
 import { z } from "zod";
 import { recent } from "./recent.ts";
 

@@ -4,12 +4,12 @@
  */
 import { randomUUID } from "node:crypto";
 import { codeOf, type Logger, messageOf, QuorateError } from "@quorate/common";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { explainRuleset } from "@quorate/consensus";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
-import { findNode, type Shard } from "@quorate/control/internal/deployment.ts";
 import { cohortNodes } from "@quorate/control/nodes/bring-up.ts";
+import { findNode, type Shard } from "@quorate/control/providers/local/released-deployment.ts";
 import { counted } from "@quorate/control/report.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { recordEvent } from "@quorate/control/status/events.ts";

@@ -12,16 +12,8 @@ import {
   type Ruleset,
 } from "@quorate/consensus";
 import { nodeId, parseLsn } from "@quorate/consensus/types.ts";
-import type { Finding } from "@quorate/control/internal/live-types.ts";
-import { standbyAlarms } from "@quorate/control/internal/standby.ts";
-import { shardFindings } from "@quorate/control/internal/status-findings.ts";
-import {
-  failingClientLines,
-  failingKindOf,
-  isRefusingClients,
-  stuckClientLines,
-  stuckWriterLines,
-} from "@quorate/control/internal/warning-advice.ts";
+import type { Finding } from "@quorate/control/insight/live-types.ts";
+import { shardFindings } from "@quorate/control/insight/status-findings.ts";
 import {
   ableNodes,
   adviceOn,
@@ -32,6 +24,14 @@ import {
 import { type ClusterPicture, noteOf } from "@quorate/control/status/cluster-status.ts";
 import { pauseAlarms } from "@quorate/control/status/leadership-advice.ts";
 import { slotAlarms } from "@quorate/control/status/slot-advice.ts";
+import { standbyAlarms } from "@quorate/control/status/standby.ts";
+import {
+  failingClientLines,
+  failingKindOf,
+  isRefusingClients,
+  stuckClientLines,
+  stuckWriterLines,
+} from "@quorate/control/status/warning-advice.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { refusesWrites } from "@quorate/proto";
 import type { Margin, ShardView, Writes } from "@quorate/web/api.ts";

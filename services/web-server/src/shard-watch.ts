@@ -1,11 +1,11 @@
 /** One shard, while somebody looks and its nodes stay the same. */
 import { type Logger, messageOf } from "@quorate/common";
 import { failedChecks, isChecked } from "@quorate/consensus";
-import type { Shard } from "@quorate/control/internal/deployment.ts";
+import type { Shard } from "@quorate/control/providers/local/released-deployment.ts";
 import type { ClusterPicture, Sighting } from "@quorate/control/status/cluster-status.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";
 import { followPicture } from "@quorate/control/status/watch.ts";
-import { readRuleset } from "@quorate/proto/internal/coordinator-shell.ts";
+import { readRuleset } from "@quorate/proto/coordination/coordinator-shell.ts";
 import type { ShardDetails, ShardView, Story } from "@quorate/web/api.ts";
 import { detailsOf } from "./details.ts";
 import { recent } from "./recent.ts";

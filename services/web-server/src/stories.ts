@@ -1,6 +1,6 @@
 /** Pure: the audit trail as stories. A leader change gets its failed attempts, and the repairs that follow it. */
-import { isStepBack } from "@quorate/common/internal/wrong-clocks.ts";
-import type { AuditEvent, SeenNode } from "@quorate/proto/internal/events.ts";
+import { isStepBack } from "@quorate/common/wrong-clocks.ts";
+import type { AuditEvent, SeenNode } from "@quorate/proto/coordination/events.ts";
 import type { Story } from "@quorate/web/api.ts";
 
 const aftermathMs = 30_000;

@@ -1,4 +1,4 @@
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import type { Ability, Check } from "@quorate/consensus";
 import { formatPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { parseCohort } from "@quorate/control/status/explain.ts";

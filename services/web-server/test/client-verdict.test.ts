@@ -1,14 +1,14 @@
 /** What status, doctor and the page say first when clients fail, when a follower refuses them, and without an answer. */
 
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { type Check, formatRuleset } from "@quorate/consensus";
-import type { Finding } from "@quorate/control/internal/live-types.ts";
+import type { Finding } from "@quorate/control/insight/live-types.ts";
 import { formatPicture, pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { parseCohort } from "@quorate/control/status/explain.ts";
 import { testReport } from "@quorate/lab/samples/backups.ts";
 import { followerStatus, leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { entriesOf } from "@quorate/web/internal/findings.ts";
+import { entriesOf } from "@quorate/web/findings.ts";
 import { verdictOf } from "@quorate/web/verdict.ts";
 import t from "tap";
 import { shardView, writesOf } from "../src/shard-view.ts";

@@ -1,11 +1,11 @@
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { marginOf } from "@quorate/consensus";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { pictureOf } from "@quorate/control/status/cluster-status.ts";
 import { parseCohort } from "@quorate/control/status/explain.ts";
 import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/samples/statuses.ts";
 import type { NodeStatus } from "@quorate/proto";
-import type { AuditEvent } from "@quorate/proto/internal/events.ts";
+import type { AuditEvent } from "@quorate/proto/coordination/events.ts";
 import t from "tap";
 import { outageOf } from "../src/actions.ts";
 import { holdOf, writesOf } from "../src/shard-view.ts";

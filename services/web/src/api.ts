@@ -1,6 +1,7 @@
 /** What the API takes and gives (docs/api.md). Its server, the page and the command line share these types. */
-import type { Finding } from "@quorate/control/internal/live-types.ts";
-import type { Place, Role } from "@quorate/control/internal/web-types.ts";
+
+import type { Place, Role } from "@quorate/control/access/web-types.ts";
+import type { Finding } from "@quorate/control/insight/live-types.ts";
 
 export type { Place, Role };
 

@@ -1,5 +1,5 @@
 /** Pure: one list of what needs attention, from what the nodes say every second and what the doctor has last found. */
-import type { Finding } from "@quorate/control/internal/live-types.ts";
+import type { Finding } from "@quorate/control/insight/live-types.ts";
 import type { ShardDetails, ShardView } from "./api.ts";
 
 export type Entry = Omit<Finding, "summary" | "cause"> & {

@@ -1,5 +1,5 @@
 /** The questions about the inside of the database (docs/api.md). Each answer is the result of the command of that name. */
-import type { History } from "@quorate/control/internal/history-types.ts";
+import type { History } from "@quorate/control/insight/history-types.ts";
 import type {
   DoctorResult,
   IndexesResult,
@@ -7,8 +7,8 @@ import type {
   SessionsResult,
   TablesResult,
   VacuumResult,
-} from "@quorate/control/internal/live-types.ts";
-import type { QueriesResult, TenantsResult } from "@quorate/control/internal/queries-types.ts";
+} from "@quorate/control/insight/live-types.ts";
+import type { QueriesResult, TenantsResult } from "@quorate/control/insight/queries-types.ts";
 
 export type Results = {
   readonly doctor: DoctorResult;

@@ -11,8 +11,8 @@ import { emptyListing, type RepositoryInfo } from "@quorate/backup/repository-in
 import { isSound } from "@quorate/backup/retention.ts";
 import { defaultSegmentBytes, lsnOf, timelineOf } from "@quorate/backup/wal-archive.ts";
 import { type Logger, type PostgresOwner, sendSignal, writeDurable } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
-import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
+import { localQuery } from "@quorate/common/postgres/local-sql.ts";
+import { isInFuture } from "@quorate/common/wrong-clocks.ts";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Alarms } from "./alarms.ts";

@@ -1,6 +1,6 @@
 /** Makes one check of the archive for the leader: what it has since the oldest sound backup, and what is missing. */
 import type { ArchiveListing } from "@quorate/backup/archive-listing.ts";
-import { ofPresentHistory } from "@quorate/backup/internal/histories.ts";
+import { ofPresentHistory } from "@quorate/backup/histories.ts";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { Backup, RepositoryInfo } from "@quorate/backup/repository-info.ts";
 import { defaultSegmentBytes, type Timeline } from "@quorate/backup/wal-archive.ts";

@@ -16,7 +16,7 @@ import {
   type Timeline,
 } from "@quorate/backup/wal-archive.ts";
 import { codeOf, type PostgresOwner } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
+import { localQuery } from "@quorate/common/postgres/local-sql.ts";
 import { ArchiveIndex, numberOf, stretchesOf } from "./archive-index.ts";
 import type { CommitSample } from "./commit-marks.ts";
 

@@ -7,11 +7,11 @@ import {
   runScheduledVerify,
 } from "@quorate/backup/backup-work.ts";
 import { isBeingNoted } from "@quorate/backup/bad-pages.ts";
-import { nameTimeline } from "@quorate/backup/internal/name-timeline.ts";
+import { nameTimeline } from "@quorate/backup/name-timeline.ts";
 import type { LocalPostgres, RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
 import { damagedAttempts, typeToMake } from "@quorate/backup/retention.ts";
-import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
+import { isInFuture } from "@quorate/common/wrong-clocks.ts";
 import { type BackupConfig, neverRuns } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Alarms } from "./alarms.ts";

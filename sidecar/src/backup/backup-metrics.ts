@@ -1,7 +1,7 @@
 /** Backups in /metrics; the names are documented in docs/metrics.md. */
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
-import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
+import { isInFuture } from "@quorate/common/wrong-clocks.ts";
 import { Gauge, type Registry } from "prom-client";
 
 /** A time in the future counts as unknown, because no alert on an age could fire until then. */

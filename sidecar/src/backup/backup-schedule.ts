@@ -3,7 +3,7 @@ import type { BackupFailure } from "@quorate/backup/backup-failures.ts";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { Backup } from "@quorate/backup/repository-info.ts";
 import { timelineOf } from "@quorate/backup/wal-archive.ts";
-import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
+import { isInFuture } from "@quorate/common/wrong-clocks.ts";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
 import { eraOf } from "@quorate/consensus";
 import { Cron } from "croner";

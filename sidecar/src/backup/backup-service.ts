@@ -20,8 +20,8 @@ import {
 import { processesFor } from "@quorate/backup/processes.ts";
 import { removeScratch, scratchOf } from "@quorate/backup/restore-test.ts";
 import { type Logger, libpqHost, messageOf, type PostgresOwner } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
-import { isStepBack } from "@quorate/common/internal/wrong-clocks.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
+import { isStepBack } from "@quorate/common/wrong-clocks.ts";
 import { type BackupConfig, remoteRepository } from "@quorate/config/backup-config.ts";
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";

@@ -1,6 +1,7 @@
 /** The leader's alarm for an archive into which another recovery of the same cluster has written. */
+
+import { foreignSegment, sampleOfEra } from "@quorate/backup/archive-conflicts.ts";
 import type { ArchivedSegment } from "@quorate/backup/archive-listing.ts";
-import { foreignSegment, sampleOfEra } from "@quorate/backup/internal/archive-conflicts.ts";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { Timeline } from "@quorate/backup/wal-archive.ts";
 import type { Alarms } from "./alarms.ts";

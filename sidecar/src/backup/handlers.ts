@@ -1,6 +1,7 @@
 /** What a node does in its repository for an operator. */
+
+import { listBackups } from "@quorate/backup/archive-histories.ts";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
-import { listBackups } from "@quorate/backup/internal/archive-histories.ts";
 import { nodeRepository } from "@quorate/backup/node-repositories.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";

@@ -10,7 +10,7 @@ import { writePushScripts } from "@quorate/backup/backup-environment.ts";
 import { type BackupReport, otherRoles } from "@quorate/backup/backup-report.ts";
 import { backupRoot } from "@quorate/backup/pgbackrest-conf.ts";
 import { messageOf } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
+import { localQuery } from "@quorate/common/postgres/local-sql.ts";
 import { type BackupConfig, secondOf } from "@quorate/config/backup-config.ts";
 import { readBackupCopy, repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import { ConfigError } from "@quorate/config/config-file.ts";

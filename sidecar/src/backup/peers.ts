@@ -1,6 +1,6 @@
 /** Asks the other nodes for their status, at the addresses in the applied ruleset. */
 import { readTlsFiles, type TlsFiles } from "@quorate/common";
-import { type PeerAddress, peerAddresses } from "@quorate/config/internal/cohort-addresses.ts";
+import { type PeerAddress, peerAddresses } from "@quorate/config/cohort-addresses.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import pg from "pg";

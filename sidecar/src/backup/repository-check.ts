@@ -1,10 +1,10 @@
 /** Whether this node can use a repository, before the cluster's settings name it. The node's own files stay as they are. */
 import { mkdtemp, rm } from "node:fs/promises";
 import { prepareBackup } from "@quorate/backup/backup-environment.ts";
-import { trialPlace, tryRights } from "@quorate/backup/internal/rights-trial.ts";
 import { Pgbackrest, type PgbackrestOptions } from "@quorate/backup/pgbackrest.ts";
 import { backupPaths } from "@quorate/backup/pgbackrest-conf.ts";
 import type { RepositoryInfo } from "@quorate/backup/repository-info.ts";
+import { trialPlace, tryRights } from "@quorate/backup/rights-trial.ts";
 import { postgresUser } from "@quorate/common";
 import { type BackupConfig, remoteRepository, secondOf } from "@quorate/config/backup-config.ts";
 import {

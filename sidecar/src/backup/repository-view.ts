@@ -3,7 +3,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { type BackupReport, readReport, shownBackup } from "@quorate/backup/backup-report.ts";
-import { ofPresentHistory } from "@quorate/backup/internal/histories.ts";
+import { ofPresentHistory } from "@quorate/backup/histories.ts";
 import { BackupError, backgroundNiceness, type Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import type { Backup, RepositoryInfo } from "@quorate/backup/repository-info.ts";
 import { isSound } from "@quorate/backup/retention.ts";

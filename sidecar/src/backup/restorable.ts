@@ -12,7 +12,7 @@ import {
   segmentNumber,
   type Timeline,
 } from "@quorate/backup/wal-archive.ts";
-import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
+import { isInFuture } from "@quorate/common/wrong-clocks.ts";
 import { formatLsn, lsn } from "@quorate/consensus";
 import { missingHistory } from "./archive-watch.ts";
 import { type CommitSample, closeAtMs, type Mark, withSample } from "./commit-marks.ts";

@@ -2,7 +2,7 @@
 import { type BackupReport, readReport, reportOf } from "@quorate/backup/backup-report.ts";
 import type { RepositoryRole } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
-import { isInFuture } from "@quorate/common/internal/wrong-clocks.ts";
+import { isInFuture } from "@quorate/common/wrong-clocks.ts";
 import { replayDelayOf } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { type Gap, reportedGap } from "./archive-gap.ts";

@@ -1,8 +1,8 @@
 /** Lets a stock restore get past the terms whose elections failed (lib/backup/src/skipped-timelines.ts). */
 import { readdir, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { numbersBelow } from "@quorate/backup/internal/skipped-timelines.ts";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
+import { numbersBelow } from "@quorate/backup/skipped-timelines.ts";
 import { historyFileName, type Timeline } from "@quorate/backup/wal-archive.ts";
 import { type PostgresOwner, writeDurable } from "@quorate/common";
 

@@ -1,5 +1,5 @@
 /** Creates the connection budget of one node, from the number of connections that its Postgres allows. */
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
+import { localQuery } from "@quorate/common/postgres/local-sql.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { defaultSettings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";

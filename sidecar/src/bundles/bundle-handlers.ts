@@ -2,8 +2,8 @@
 import { existsSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { bundlesIn, bundlesSetting, forMajor } from "@quorate/config/internal/bundle-list.ts";
-import { checksumOf, readPiece } from "@quorate/config/internal/bundle-store.ts";
+import { bundlesIn, bundlesSetting, forMajor } from "@quorate/config/bundles/list.ts";
+import { checksumOf, readPiece } from "@quorate/config/bundles/store.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import type { BundleOperation, OperationHandlers } from "@quorate/proto/management.ts";
 import { askProgram } from "../cluster/cluster-settings.ts";

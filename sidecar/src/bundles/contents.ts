@@ -1,7 +1,7 @@
 /** What an unpacked bundle holds, whether its files may go into a view, and the settings that follow from bundles. */
 import { readdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
-import type { BundleStore } from "@quorate/config/internal/bundle-store.ts";
+import type { BundleStore } from "@quorate/config/bundles/store.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { BundleContents } from "@quorate/proto/management.ts";
 import { libraryNames } from "../checks/machine-probes.ts";

@@ -9,9 +9,9 @@ import {
   runAsPostgres,
   socketDirectorySetting,
 } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
-import { BundleStore } from "@quorate/config/internal/bundle-store.ts";
-import { makeView } from "@quorate/config/internal/bundle-view.ts";
+import { localQuery } from "@quorate/common/postgres/local-sql.ts";
+import { BundleStore } from "@quorate/config/bundles/store.ts";
+import { makeView } from "@quorate/config/bundles/view.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";

@@ -1,9 +1,9 @@
 /** Gets the files of bundles onto this node from wherever the cluster has them, and lets each one pass its trial. */
 import { hasText, messageOf, writeDurable } from "@quorate/common";
-import type { ListedBundle } from "@quorate/config/internal/bundle-list.ts";
-import { type Query, takeFromRows } from "@quorate/config/internal/bundle-rows.ts";
-import { BundleStore, type Piece } from "@quorate/config/internal/bundle-store.ts";
-import { installationPrint } from "@quorate/config/internal/bundle-view.ts";
+import type { ListedBundle } from "@quorate/config/bundles/list.ts";
+import { type Query, takeFromRows } from "@quorate/config/bundles/rows.ts";
+import { BundleStore, type Piece } from "@quorate/config/bundles/store.ts";
+import { installationPrint } from "@quorate/config/bundles/view.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { nodeDirOf } from "@quorate/config/twin.ts";
 import { type BundleContents, manage } from "@quorate/proto/management.ts";

@@ -1,6 +1,6 @@
 /** Loads a bundle's libraries in a throwaway process, so that a bundle which doesn't fit this machine never reaches the node's server. */
 import { messageOf } from "@quorate/common";
-import { whyBundleCannotRun } from "@quorate/config/internal/bundle.ts";
+import { whyBundleCannotRun } from "@quorate/config/bundle.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import pg from "pg";
 import { filesIn, whyFilesClash, whyNotRestorable } from "./contents.ts";

@@ -1,7 +1,7 @@
 /** Fresh logins of the cluster's own roles. Connections that exist hide a broken login until the next leader change. */
 
 import { codeOf, messageOf, readTlsFiles } from "@quorate/common";
-import { readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
+import { readsWithoutProof } from "@quorate/common/postgres/local-sql.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import type pg from "pg";
 import type { Peer } from "../conninfo.ts";

@@ -1,7 +1,7 @@
 /** What the whole server needs of this machine: the directories of tablespaces, and the libraries that it preloads. */
 import { readFile } from "node:fs/promises";
 import { isAbsolute, join } from "node:path";
-import { libraryNames } from "@quorate/config/internal/paused-libraries.ts";
+import { libraryNames } from "@quorate/config/paused-libraries.ts";
 import { manage } from "@quorate/proto/management.ts";
 import pg from "pg";
 import { peerAddresses } from "../backup/peers.ts";

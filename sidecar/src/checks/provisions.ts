@@ -1,5 +1,5 @@
 /** What this machine provides to Postgres, for another node that compares: a follower, or the check of an import. */
-import type { Finding, ImportNeeds } from "@quorate/config/internal/import-spec.ts";
+import type { Finding, ImportNeeds } from "@quorate/config/import-spec.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { readPreloads } from "./machine-probes.ts";
 import type { Facts } from "./probe.ts";

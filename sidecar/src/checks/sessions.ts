@@ -1,7 +1,7 @@
 /** The connections of the checks, each with time limits, and what their errors mean. */
 
 import { messageOf } from "@quorate/common";
-import { ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
+import { ownSession, readsWithoutProof } from "@quorate/common/postgres/local-sql.ts";
 import pg from "pg";
 import type { Facts, Sql } from "./probe.ts";
 

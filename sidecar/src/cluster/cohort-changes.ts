@@ -5,7 +5,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { hostPort, type Logger, messageOf } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import {
   type CohortNode,
   goalOfRepair,
@@ -17,9 +17,9 @@ import {
   withLife,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import { addressProperties } from "@quorate/proto/internal/addresses.ts";
-import { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
-import { describeStep, isAction, performStep } from "@quorate/proto/internal/cohort-steps.ts";
+import { addressProperties } from "@quorate/proto/coordination/addresses.ts";
+import { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
+import { describeStep, isAction, performStep } from "@quorate/proto/coordination/cohort-steps.ts";
 
 const foundTimeoutMs = 120_000;
 

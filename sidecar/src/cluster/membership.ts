@@ -12,18 +12,18 @@ import {
   removeDurable,
   watchTlsFiles,
 } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
-import { orchestratorConfigSchema } from "@quorate/config/internal/orchestrator-config.ts";
-import { knownPolicies } from "@quorate/config/internal/policy-text.ts";
 import { tokenLifeMs } from "@quorate/config/joining.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
+import { orchestratorConfigSchema } from "@quorate/config/orchestrator-config.ts";
+import { knownPolicies } from "@quorate/config/policy-text.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isLeftBehind, memberOf, type Policy, replayDelayOf } from "@quorate/consensus";
 import { makeOrchestrator } from "@quorate/orchestrator/run.ts";
 import type { NodeStatus } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { z } from "zod";
 import type { SettingsFollower } from "../backup/settings-follower.ts";
 import { LeadershipManager } from "../leadership/leadership-manager.ts";

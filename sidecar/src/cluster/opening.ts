@@ -3,7 +3,7 @@
  * when another machine counts, so that no application's commit is ever on one disk alone. Until then it raises an alarm.
  */
 import { type Logger, messageOf } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { closedSchemaSql, reopenSql } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus, NodeWarning } from "@quorate/proto";
 import type { Part, SidecarEvent } from "../part.ts";

@@ -13,7 +13,7 @@ import {
   runningRelease,
   writeDurable,
 } from "@quorate/common";
-import { searchLog } from "@quorate/common/internal/log-search.ts";
+import { searchLog } from "@quorate/common/log-search.ts";
 import { generationOf } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { runningJob } from "@quorate/config/jobs.ts";

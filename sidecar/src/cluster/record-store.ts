@@ -14,7 +14,7 @@ import {
   withCondition,
   writeCheckedJson,
 } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import {
   type ClusterRecord,
   clusterRecordSchema,

@@ -4,7 +4,7 @@
  */
 import { readFileSync } from "node:fs";
 import { stat } from "node:fs/promises";
-import { diskHangsAfterMs } from "@quorate/consensus/internal/observation.ts";
+import { diskHangsAfterMs } from "@quorate/consensus/observation.ts";
 
 /** Shorter waits are usual, so the device isn't looked at for them. */
 const watchFromMs = 250;

@@ -3,7 +3,7 @@
  * pure.
  */
 import { type NodeId, parseRule } from "@quorate/consensus";
-import { ruleNodes } from "@quorate/consensus/internal/rule.ts";
+import { ruleNodes } from "@quorate/consensus/rule.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { meetsRule, workingNodes } from "../roles.ts";
 

@@ -3,7 +3,7 @@
  * it what it needs to know in order not to do so in vain.
  */
 import { pauseLeftMs } from "@quorate/consensus";
-import { diskHangsAfterMs } from "@quorate/consensus/internal/observation.ts";
+import { diskHangsAfterMs } from "@quorate/consensus/observation.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { ControlConnection } from "../control-client.ts";
 import { type ControlCommand, type ControlStatus, emptyResultSchema } from "../control-protocol.ts";

@@ -6,8 +6,8 @@
 import { readdir } from "node:fs/promises";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { localQuery } from "@quorate/common/postgres/local-sql.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import { formatLsn, type NodeId } from "@quorate/consensus";
 import { type DiskReport, diskLevels, type NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";

@@ -6,7 +6,7 @@ import {
   localQuery,
   ownSession,
   readsWithoutProof,
-} from "@quorate/common/internal/local-sql.ts";
+} from "@quorate/common/postgres/local-sql.ts";
 import { ownExtensions, type Versions } from "@quorate/config/sql-versions.ts";
 import pg from "pg";
 import { asScript, type RoleStep } from "./built-in-roles.ts";

@@ -1,8 +1,8 @@
 /** Keeps the extensions and built-in roles of a cluster up to date, while this node leads it (docs/upgrade.md). */
 
 import { hostPort, type Logger, messageOf } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";

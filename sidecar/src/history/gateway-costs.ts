@@ -1,8 +1,8 @@
 /** What the history keeps of the work of gateways. It is pure. */
 
-import { sampleMs } from "@quorate/proto/internal/history-figures.ts";
-import type { Cost } from "@quorate/proto/internal/history-operations.ts";
-import { fingerprintName, type TenantUsage, type Usage } from "@quorate/proto/internal/query-usage.ts";
+import { sampleMs } from "@quorate/proto/history-figures.ts";
+import type { Cost } from "@quorate/proto/history-operations.ts";
+import { fingerprintName, type TenantUsage, type Usage } from "@quorate/proto/query-usage.ts";
 import type { Figures } from "./interval.ts";
 
 export type GatewayCosts = {

@@ -1,6 +1,6 @@
 /** Sends a node's history to two other nodes, because it is needed most when this machine is gone. */
 import type { NodeStatus } from "@quorate/proto";
-import type { HistoryRecord } from "@quorate/proto/internal/history-operations.ts";
+import type { HistoryRecord } from "@quorate/proto/history-operations.ts";
 import { connectManagement, type ManagementClient } from "@quorate/proto/management.ts";
 import { peerAddresses } from "../backup/peers.ts";
 

@@ -9,7 +9,7 @@ import { hash } from "node:crypto";
 import { appendFile, mkdir, readdir, readFile, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { codeOf, formats, knowsFormat, stamped } from "@quorate/common";
-import type { Cost, HistoryRecord, MarkRecord, Sample } from "@quorate/proto/internal/history-operations.ts";
+import type { Cost, HistoryRecord, MarkRecord, Sample } from "@quorate/proto/history-operations.ts";
 
 export type StoreLimits = {
   readonly files: number;

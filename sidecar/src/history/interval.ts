@@ -1,5 +1,5 @@
 /** Collects the readings of one sample's period, and turns them into figures. It does no I/O. */
-import { type Figure, figures } from "@quorate/proto/internal/history-figures.ts";
+import { type Figure, figures } from "@quorate/proto/history-figures.ts";
 import { type Activity, type Counters, counterNames } from "./activity.ts";
 
 export type Figures = Partial<Record<Figure, number | undefined>>;

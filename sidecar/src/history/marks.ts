@@ -3,8 +3,8 @@ import { rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { readLog } from "@quorate/common";
 import type { Job } from "@quorate/config/jobs.ts";
-import type { MarkRecord } from "@quorate/proto/internal/history-operations.ts";
-import { withoutConstants } from "@quorate/wire/internal/fingerprint.ts";
+import type { MarkRecord } from "@quorate/proto/history-operations.ts";
+import { withoutConstants } from "@quorate/wire/fingerprint.ts";
 import { z } from "zod";
 import type { FileSetting } from "./activity.ts";
 

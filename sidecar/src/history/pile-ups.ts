@@ -1,6 +1,6 @@
 /** Finds the sessions at the head of the queues for locks. It is pure. */
-import type { SampledBlocker } from "@quorate/proto/internal/history-operations.ts";
-import { withoutConstants } from "@quorate/wire/internal/fingerprint.ts";
+import type { SampledBlocker } from "@quorate/proto/history-operations.ts";
+import { withoutConstants } from "@quorate/wire/fingerprint.ts";
 import type { LockSession } from "./activity.ts";
 
 export type PileUp = {

@@ -3,14 +3,14 @@
  * every `sampleMs` they become one sample of the history (docs/internals/decisions/0057).
  */
 import { messageOf } from "@quorate/common";
-import { Ticker, untilBeatMs } from "@quorate/common/internal/ticker.ts";
+import { Ticker, untilBeatMs } from "@quorate/common/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { whyNoSessions } from "@quorate/consensus";
 import { lagSecondsOf, type NodeStatus, type NodeWarning } from "@quorate/proto";
-import { sampleMs } from "@quorate/proto/internal/history-figures.ts";
-import type { SampledBlocker } from "@quorate/proto/internal/history-operations.ts";
-import type { FullPool, Usage } from "@quorate/proto/internal/query-usage.ts";
+import { sampleMs } from "@quorate/proto/history-figures.ts";
+import type { SampledBlocker } from "@quorate/proto/history-operations.ts";
+import type { FullPool, Usage } from "@quorate/proto/query-usage.ts";
 import type { Registry } from "prom-client";
 import { isLockTableFull, isRefusal, reasonOf, superuserConfig } from "../checks/sessions.ts";
 import type { Part } from "../part.ts";

@@ -1,5 +1,5 @@
 /** Condenses the records of one node into a reply whose size doesn't depend on the length of the period. It does no I/O. */
-import { type Figure, figures, sampleMs } from "@quorate/proto/internal/history-figures.ts";
+import { type Figure, figures, sampleMs } from "@quorate/proto/history-figures.ts";
 import type {
   Cost,
   HistoryRange,
@@ -8,7 +8,7 @@ import type {
   NodeSummary,
   Sample,
   Side,
-} from "@quorate/proto/internal/history-operations.ts";
+} from "@quorate/proto/history-operations.ts";
 
 const maxCosts = 100;
 /** While records are added, a list of costs may grow to this length before its cheap end is dropped. */

@@ -4,7 +4,7 @@
  * and rounded amounts instead of ages.
  */
 import type { NodeWarning } from "@quorate/proto";
-import type { FullPool } from "@quorate/proto/internal/query-usage.ts";
+import type { FullPool } from "@quorate/proto/query-usage.ts";
 import type { Activity, LockSession, SessionFacts, Unread } from "./activity.ts";
 import { type PileUp, waitSecondsOf } from "./pile-ups.ts";
 

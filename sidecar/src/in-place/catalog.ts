@@ -3,17 +3,12 @@
  * extension.
  */
 
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import { unsafeChecksSql } from "@quorate/common/internal/unsafe-checks.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { unsafeChecksSql } from "@quorate/common/postgres/unsafe-checks.ts";
 import { computedIndexesSql } from "@quorate/config/locale.ts";
-import { unfinishedWorkflowsSql } from "@quorate/proto/internal/workflow-records.ts";
-import {
-  dropMapSql,
-  loadMapSql,
-  mapObstaclesSql,
-  saveMapSql,
-} from "@quorate/sharding/internal/shard-map-copy.ts";
-import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { unfinishedWorkflowsSql } from "@quorate/proto/tables/workflow-records.ts";
+import { dropMapSql, loadMapSql, mapObstaclesSql, saveMapSql } from "@quorate/sharding/sql/shard-map-copy.ts";
+import { isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 
 export const longTimeoutMs = 24 * 3_600_000;
 

@@ -5,7 +5,7 @@
  */
 
 import { sleep } from "@quorate/common";
-import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import pg from "pg";
 import { refuse } from "../cluster/record-store.ts";
 import { shardedIn } from "./catalog.ts";

@@ -5,7 +5,7 @@ import { otherRoles } from "@quorate/backup/backup-report.ts";
 import { isShutDown } from "@quorate/backup/control-file.ts";
 import { queueOf } from "@quorate/backup/pgbackrest-conf.ts";
 import { poll } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import { justDamagedIn, waitingSegmentsIn } from "../backup/archive-watch.ts";
 import { queuedIn } from "../backup/wal-queue.ts";
 import { refuse } from "../cluster/record-store.ts";

@@ -1,6 +1,6 @@
 /** One node's part in a major upgrade in place: a two-phase commit of new data directories (docs/internals/decisions/0023). */
 import { messageOf, type PostgresOwner } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";

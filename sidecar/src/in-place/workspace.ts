@@ -18,7 +18,7 @@ import {
   socketDirectorySetting,
   writeDurable,
 } from "@quorate/common";
-import { type LocalServer, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { lifeFile, type NodePaths, nodePaths, upgradedFromFile } from "@quorate/config/node-paths.ts";
 import { defaultSettings } from "@quorate/config/postgres-settings.ts";
 import { resourceManagerFile, resourceManagerIn } from "@quorate/config/resource-manager.ts";

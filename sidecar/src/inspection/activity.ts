@@ -2,8 +2,8 @@
  * Reads who is connected to this node's PostgreSQL, who waits for which lock, and what holds vacuum back. It takes no
  * lock on a user's table, so it answers during a pile-up.
  */
-import type { BackendReport, LockReport, ServerReport } from "@quorate/proto/internal/inspection.ts";
-import { withoutConstants } from "@quorate/wire/internal/fingerprint.ts";
+import type { BackendReport, LockReport, ServerReport } from "@quorate/proto/inspection.ts";
+import { withoutConstants } from "@quorate/wire/fingerprint.ts";
 import type { Sql } from "../checks/probe.ts";
 
 /** Runs `work` with a session in that database. */

@@ -1,9 +1,9 @@
 /** Answers an operator's questions about the inside of this node's PostgreSQL, and cancels or ends sessions. */
 import { type Logger, messageOf, sleep } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { type DatabaseReport, relationsMs } from "@quorate/proto/internal/inspection.ts";
+import { type DatabaseReport, relationsMs } from "@quorate/proto/inspection.ts";
 import type { OperationHandlers, ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 import type { Sql } from "../checks/probe.ts";
 import { openSession, superuserConfig } from "../checks/sessions.ts";

@@ -2,7 +2,7 @@
  * Reads the sizes and statistics of a database's tables and indexes. pg_relation_size() would wait behind an exclusive
  * lock, so the sizes come from a listing of the files.
  */
-import type { RelationReport } from "@quorate/proto/internal/inspection.ts";
+import type { RelationReport } from "@quorate/proto/inspection.ts";
 import type { Sql } from "../checks/probe.ts";
 import { msSince } from "./activity.ts";
 

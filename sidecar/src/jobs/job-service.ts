@@ -6,7 +6,7 @@
 import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
 import { ChildRunner, type Logger } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import {
   type ControllerRequest,
@@ -18,8 +18,8 @@ import {
 } from "@quorate/config/jobs.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { changeJobs, jobsOf } from "@quorate/proto/internal/job-planner.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
+import { changeJobs, jobsOf } from "@quorate/proto/tables/job-planner.ts";
 import type { Registry } from "prom-client";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { EndReason, Part } from "../part.ts";

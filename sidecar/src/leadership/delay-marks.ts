@@ -5,7 +5,7 @@
  */
 
 import { type Logger, messageOf } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Part } from "../part.ts";

@@ -24,8 +24,8 @@ import {
   type Term,
 } from "@quorate/consensus";
 import { forCluster, type NodeStatus } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
-import { changeAsPlanned } from "@quorate/proto/internal/hand-over.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
+import { changeAsPlanned } from "@quorate/proto/coordination/hand-over.ts";
 import type { leadershipOperations } from "@quorate/proto/leadership-operations.ts";
 import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
 import { openSession, rulesetOf } from "../cluster/cohort-changes.ts";

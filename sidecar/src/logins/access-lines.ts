@@ -5,7 +5,7 @@
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { messageOf } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
+import { localQuery } from "@quorate/common/postgres/local-sql.ts";
 import { aboutLine, asRejection, methodOf, whyNotLines } from "@quorate/config/access-lines.ts";
 import type { AccessLines } from "@quorate/config/logins-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";

@@ -10,7 +10,7 @@ import {
 
 /** The trial runs in a process of its own, so that nothing that the service answers can harm the sidecar. */
 export async function tryLoginService(trial: LoginTrial, signal: AbortSignal): Promise<TrialResult> {
-  const main = fileURLToPath(import.meta.resolve("@quorate/gateway/internal/trial-main.ts"));
+  const main = fileURLToPath(import.meta.resolve("@quorate/gateway/logins/trial-main.ts"));
   const { code, stdout, stderr } = await run(process.execPath, [main], {
     cwd: "/",
     input: JSON.stringify(trial),

@@ -7,20 +7,21 @@
 import path from "node:path";
 import { fileURLToPath } from "node:url";
 import { type ChildExit, ChildRunner, diskRoom, type Logger, run } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import {
   type ImportReport,
   type ImportSpec,
   importNeedsSchema,
   importReportSchema,
-} from "@quorate/config/internal/import-spec.ts";
+} from "@quorate/config/import-spec.ts";
 import { ShardList, sidecarAddress } from "@quorate/config/shard-list.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isTooNewSql } from "@quorate/config/sql-versions.ts";
 import { type NodeStatus, useClientAccess } from "@quorate/proto";
-import { manageOften } from "@quorate/proto/internal/kept-clients.ts";
+import { manageOften } from "@quorate/proto/kept-clients.ts";
+import type { Description } from "@quorate/proto/management.ts";
 import {
   crashPrefix,
   type DiskAnswer,
@@ -30,8 +31,7 @@ import {
   type SlotAnswer,
   type SlotQuestion,
   unfinishedWorkflowsSql,
-} from "@quorate/proto/internal/workflow-records.ts";
-import type { Description } from "@quorate/proto/management.ts";
+} from "@quorate/proto/tables/workflow-records.ts";
 import { checkOtherNodes } from "../checks/provisions.ts";
 import type { Part } from "../part.ts";
 

@@ -1,5 +1,5 @@
 /** What the node's own Postgres knows about bad pages. */
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type { BadPage } from "@quorate/consensus";
 
 const session = { options: ownSession, statementTimeoutMs: 5_000, applicationName: "quorate backup" };

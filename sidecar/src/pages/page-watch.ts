@@ -6,8 +6,8 @@
 
 import { once } from "node:events";
 import { type Logger, messageOf, readLog } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { type BadPage, describeBadPage, type Pages } from "@quorate/consensus";
 import { checkAllPages } from "./page-check.ts";

@@ -3,11 +3,11 @@
 import { splitHostPort } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import type { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
-import { clientsNeedTls } from "@quorate/config/internal/stock-hba.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { poolerDrainMs } from "@quorate/config/pooler-settings.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { clientsNeedTls } from "@quorate/config/stock-hba.ts";
 import type { z } from "zod";
 import { peerAddresses } from "../backup/peers.ts";
 import { controlUser } from "../settings.ts";

@@ -11,7 +11,7 @@ import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { ChildRunner, killLeftover, type Logger, sendSignal, watchTlsFiles } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { bindPasswordFile, gatewayLogins } from "@quorate/config/logins-config.ts";

@@ -1,6 +1,6 @@
 /** How far the archive reaches. It is the only witness of what nodes did that can't be asked. */
 import type { ArchivedSegment } from "@quorate/backup/archive-listing.ts";
-import { areInOneEra } from "@quorate/backup/internal/histories.ts";
+import { areInOneEra } from "@quorate/backup/histories.ts";
 import { nodeRepository } from "@quorate/backup/node-repositories.ts";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { timelineOf } from "@quorate/backup/wal-archive.ts";

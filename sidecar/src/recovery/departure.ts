@@ -2,8 +2,9 @@
  * A node's part in `quorate leave` (lib/control/src/leave/cutover.ts). First all nodes are held, so that no election
  * follows the leader's shutdown. Then each one stops for good, and keeps its data.
  */
-import { removalByLeaving } from "@quorate/config/internal/removal.ts";
+
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { removalByLeaving } from "@quorate/config/removal.ts";
 import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
 import { askProgram } from "../cluster/cluster-settings.ts";
 import { refuse } from "../cluster/record-store.ts";

@@ -16,7 +16,7 @@ import {
   withLife,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import { addressProperties } from "@quorate/proto/internal/addresses.ts";
+import { addressProperties } from "@quorate/proto/coordination/addresses.ts";
 import type { ReplyOf } from "@quorate/proto/management.ts";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import { leadsWithQuorum } from "../roles.ts";

@@ -6,8 +6,8 @@
 import { messageOf, sleep } from "@quorate/common";
 import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
 import { cohortIds, type Era, isChosen, isLeftBehind, isSameEra, term } from "@quorate/consensus";
-import { whyNotNewest, withNewestLog } from "@quorate/consensus/internal/era-witnesses.ts";
-import { addressesOf } from "@quorate/proto/internal/addresses.ts";
+import { whyNotNewest, withNewestLog } from "@quorate/consensus/era-witnesses.ts";
+import { addressesOf } from "@quorate/proto/coordination/addresses.ts";
 import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
 import { openSession } from "../cluster/cohort-changes.ts";
 import { refuse } from "../cluster/record-store.ts";

@@ -16,8 +16,8 @@ import {
   writeCheckedJson,
 } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
-import { type Removal, removalSchema } from "@quorate/config/internal/removal.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { type Removal, removalSchema } from "@quorate/config/removal.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isOfLaterEra } from "@quorate/consensus";
 import { connectSidecar } from "@quorate/proto";

@@ -14,9 +14,9 @@ import {
   type Ruleset,
   whyUnable,
 } from "@quorate/consensus";
-import { termsOf } from "@quorate/consensus/internal/era-witnesses.ts";
+import { termsOf } from "@quorate/consensus/era-witnesses.ts";
 import { connectSidecar, type NodeStatus } from "@quorate/proto";
-import { addressesOf, type NodeAddress } from "@quorate/proto/internal/addresses.ts";
+import { addressesOf, type NodeAddress } from "@quorate/proto/coordination/addresses.ts";
 import type { ReplyOf } from "@quorate/proto/management.ts";
 import { askPostgres } from "../cluster/cluster-settings.ts";
 import { followsLeader, hasComeUp, leadsWithQuorum } from "../roles.ts";

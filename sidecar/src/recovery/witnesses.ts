@@ -1,8 +1,8 @@
 /** Compares the logs before one node of a quorum begins an era alone (lib/consensus/src/era-witnesses.ts). */
 import { messageOf } from "@quorate/common";
 import { type Era, formatLsn, parseLsn, term } from "@quorate/consensus";
-import type { FencedLog } from "@quorate/consensus/internal/era-witnesses.ts";
-import { addressesOf, type NodeAddress } from "@quorate/proto/internal/addresses.ts";
+import type { FencedLog } from "@quorate/consensus/era-witnesses.ts";
+import { addressesOf, type NodeAddress } from "@quorate/proto/coordination/addresses.ts";
 import { manage, type ReplyOf, type RequestOf } from "@quorate/proto/management.ts";
 import { refuse } from "../cluster/record-store.ts";
 import { eraIn, rulesetsIn } from "./recorded-era.ts";

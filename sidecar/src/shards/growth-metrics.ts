@@ -1,5 +1,5 @@
 /** The metric of automatic growth. */
-import { type GrowthReport, growthStates } from "@quorate/config/internal/growth.ts";
+import { type GrowthReport, growthStates } from "@quorate/config/growth.ts";
 import { Gauge, type Registry } from "prom-client";
 
 export function registerGrowthMetrics(registry: Registry, report: () => GrowthReport | undefined): void {

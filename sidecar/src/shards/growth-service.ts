@@ -5,13 +5,13 @@
 import { fileURLToPath } from "node:url";
 import { isDeepStrictEqual } from "node:util";
 import { ChildRunner, type Logger } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import {
   emptyGrowthMemory,
   type GrowthReport,
   growthSettingsSchema,
   type RecordedGrowth,
-} from "@quorate/config/internal/growth.ts";
+} from "@quorate/config/growth.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
@@ -129,7 +129,7 @@ export class GrowthService implements Part {
     // Only a machine has an operator's certificate.
     const isOurs = recordStore.record.growth?.runBy === "leader" && config.machine !== undefined;
     if (isOurs && config.isTwin !== true && this.#controller.pid === undefined) {
-      const main = fileURLToPath(import.meta.resolve("@quorate/control/internal/growth-main.ts"));
+      const main = fileURLToPath(import.meta.resolve("@quorate/control/growth/growth-main.ts"));
       this.#controller.start([main, config.dir, "leader"]);
     }
   }

@@ -4,7 +4,7 @@
  */
 import { directoryOf } from "@quorate/backup/archive-listing.ts";
 import type { BackupReport } from "@quorate/backup/backup-report.ts";
-import { ofPresentHistory } from "@quorate/backup/internal/histories.ts";
+import { ofPresentHistory } from "@quorate/backup/histories.ts";
 import type { Pgbackrest } from "@quorate/backup/pgbackrest.ts";
 import { withKeptBackups } from "@quorate/backup/point-files.ts";
 import {

@@ -10,7 +10,7 @@ import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { defaultSegmentBytes, lsnOf } from "@quorate/backup/wal-archive.ts";
 import { codeOf, messageOf, sleep } from "@quorate/common";
-import { isStepBack } from "@quorate/common/internal/wrong-clocks.ts";
+import { isStepBack } from "@quorate/common/wrong-clocks.ts";
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import type { Point, PointState } from "@quorate/config/restore-points.ts";
 import type { Lister } from "./point-lister.ts";

@@ -1,8 +1,8 @@
 /** A few connections to this node's Postgres as its superuser, for work that is repeated often. */
 
 import { codeOf } from "@quorate/common";
-import { type LocalServer, ownSession, readsWithoutProof } from "@quorate/common/internal/local-sql.ts";
-import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { type LocalServer, ownSession, readsWithoutProof } from "@quorate/common/postgres/local-sql.ts";
+import { isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 
 /** One statement in a transaction of its own. The rows come only after its commit. */

@@ -5,7 +5,7 @@ import type { BackupReport } from "@quorate/backup/backup-report.ts";
 import type { ShardLeader } from "@quorate/backup/common-point.ts";
 import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { messageOf, readTlsFiles } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import { machineFiles, portableBackup } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Point } from "@quorate/config/restore-points.ts";

@@ -2,7 +2,7 @@
 import { type BackupReport, reportOf, servingChoice } from "@quorate/backup/backup-report.ts";
 import { nodeRepository } from "@quorate/backup/node-repositories.ts";
 import { type Logger, messageOf, type PostgresOwner } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import { repositoryChoices } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import { pointSchema } from "@quorate/config/restore-points.ts";

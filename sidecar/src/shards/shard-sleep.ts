@@ -4,7 +4,7 @@
  * the survival of the leader that began a suspension.
  */
 import { messageOf } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { ShardRequest, SleepManner, SleepStep } from "@quorate/proto/shards.ts";
 import type { Party } from "../sleep/steps.ts";

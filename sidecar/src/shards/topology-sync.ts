@@ -4,7 +4,7 @@
  * changes, nothing is sent.
  */
 import { type Logger, messageOf } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import { placesIn, type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { Topology } from "@quorate/config/topology.ts";

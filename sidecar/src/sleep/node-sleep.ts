@@ -1,7 +1,7 @@
 /** Suspends and wakes one node. lib/consensus/src/sleep.ts says when that is allowed. */
 
 import type { Logger } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { noTerm, type Promised, sleepOf, suspendProblem, type Term, woken } from "@quorate/consensus";

@@ -1,5 +1,5 @@
 /** What a sidecar asks its Postgres before a suspension. */
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 
 /**
  * Not the sidecar's own sessions, and not the copier of slots, whose user is $1. Nor a gateway's own query that the leader

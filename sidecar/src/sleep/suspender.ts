@@ -4,7 +4,7 @@
  */
 import { randomUUID } from "node:crypto";
 import { messageOf } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage, type OperationHandlers, type ReplyOf } from "@quorate/proto/management.ts";

@@ -5,12 +5,12 @@
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { type Logger, messageOf } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { SlotReport } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import { copierSlot, listSlots } from "@quorate/proto/internal/slot-list.ts";
+import { copierSlot, listSlots } from "@quorate/proto/coordination/slot-list.ts";
 import type { Part } from "../part.ts";
 
 type HeldSlotsOptions = {

@@ -1,6 +1,6 @@
 /** What a node has to do so that PostgreSQL copies the leader's failover slots to it. Pure. */
 import { isOfWorkflow } from "@quorate/consensus";
-import { copierSlot } from "@quorate/proto/internal/slot-list.ts";
+import { copierSlot } from "@quorate/proto/coordination/slot-list.ts";
 
 export { copierSlot };
 

@@ -14,13 +14,13 @@ import {
   sendSignal,
   writeDurable,
 } from "@quorate/common";
-import { localQuery } from "@quorate/common/internal/local-sql.ts";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { localQuery } from "@quorate/common/postgres/local-sql.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { isOfWorkflow } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
+import { quoteConfigValue } from "@quorate/wire/quote.ts";
 import { formatConninfo, type Peer, peerFields, tlsFields } from "../conninfo.ts";
 import type { Part } from "../part.ts";
 import { followsLeader } from "../roles.ts";

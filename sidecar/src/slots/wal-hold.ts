@@ -3,7 +3,7 @@
  * restored or started has no walreceiver yet, so its sidecar keeps an idle connection open until it has one.
  */
 import { type Logger, messageOf } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type pg from "pg";

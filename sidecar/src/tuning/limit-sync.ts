@@ -6,7 +6,7 @@
 
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { messageOf, poll } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { replayDelayOf } from "@quorate/consensus";

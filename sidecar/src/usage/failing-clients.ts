@@ -2,11 +2,7 @@
  * Decides from a gateway's reports whether its clients fail, whatever the cause is. It is pure. Every SQLSTATE counts
  * unless it is listed here as an ordinary answer to an application, so a cause that nobody has foreseen is reported too.
  */
-import {
-  addOutcomes,
-  type ClientFailure,
-  type ClientOutcomes,
-} from "@quorate/proto/internal/client-outcomes.ts";
+import { addOutcomes, type ClientFailure, type ClientOutcomes } from "@quorate/proto/client-outcomes.ts";
 import { timeOf, type Warning } from "../history/warnings.ts";
 import { nameOfSqlState } from "./sql-states.ts";
 

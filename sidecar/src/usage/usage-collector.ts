@@ -5,7 +5,7 @@
  */
 import { randomUUID } from "node:crypto";
 import { messageOf } from "@quorate/common";
-import { Ticker } from "@quorate/common/internal/ticker.ts";
+import { Ticker } from "@quorate/common/ticker.ts";
 import {
   addUsages,
   type FullPool,
@@ -15,7 +15,7 @@ import {
   type Usage,
   usageLimits,
   usageReportSchema,
-} from "@quorate/proto/internal/query-usage.ts";
+} from "@quorate/proto/query-usage.ts";
 import type { Warning } from "../history/warnings.ts";
 import type { Part } from "../part.ts";
 import type { Watchers } from "../watchers.ts";

@@ -11,7 +11,7 @@ import {
   type UsageSlice,
   unpackUsage,
   usageLimits,
-} from "@quorate/proto/internal/query-usage.ts";
+} from "@quorate/proto/query-usage.ts";
 
 const minute = 60_000;
 /** Up to which age slices have which length. Each length is a multiple of the one before. */

@@ -2,9 +2,9 @@ import { createHash } from "node:crypto";
 import * as fs from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
-import { bundlesIn, bundlesSetting, withBundles } from "@quorate/config/internal/bundle-list.ts";
-import { BundleStore, checksumOf, readPiece } from "@quorate/config/internal/bundle-store.ts";
-import { linkView, makeView, viewedPrograms } from "@quorate/config/internal/bundle-view.ts";
+import { bundlesIn, bundlesSetting, withBundles } from "@quorate/config/bundles/list.ts";
+import { BundleStore, checksumOf, readPiece } from "@quorate/config/bundles/store.ts";
+import { linkView, makeView, viewedPrograms } from "@quorate/config/bundles/view.ts";
 import t from "tap";
 
 t.test("the list survives its setting, and leaves no trace when it is empty", async (test) => {

@@ -1,6 +1,6 @@
 import * as fs from "node:fs";
 import path from "node:path";
-import { BundleStore } from "@quorate/config/internal/bundle-store.ts";
+import { BundleStore } from "@quorate/config/bundles/store.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import t, { type Test } from "tap";
 import { RunningView } from "../../src/bundles/running-view.ts";

@@ -1,6 +1,6 @@
 /** When the leader opens the databases after a takeover, and what it reports until then. */
 import { type ClusterRecord, emptyRecord, reopenSql } from "@quorate/config/cluster-record.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { formatRuleset, nodeId } from "@quorate/consensus";
 import { leaderStatus, member } from "@quorate/lab/samples/statuses.ts";
 import { Registry } from "prom-client";

@@ -1,5 +1,5 @@
 /** A write that waits behind bulk work, and one that waits for a disk which hangs. */
-import { diskHangsAfterMs } from "@quorate/consensus/internal/observation.ts";
+import { diskHangsAfterMs } from "@quorate/consensus/observation.ts";
 import t from "tap";
 import { DiskProgress } from "../../src/disk/disk-progress.ts";
 import { NodeDelays } from "../../src/node-delays.ts";

@@ -2,8 +2,8 @@
 import { mkdir, readdir, stat } from "node:fs/promises";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
-import { withPrivateApt } from "@quorate/config/internal/apt.ts";
-import { makeCacheDirectory } from "@quorate/config/internal/cache.ts";
+import { withPrivateApt } from "@quorate/config/programs/apt.ts";
+import { makeCacheDirectory } from "@quorate/config/programs/cache.ts";
 
 /** Newest first; where an archive lacks the file of one release, another's will do. */
 const releases = ["trixie", "bookworm"];

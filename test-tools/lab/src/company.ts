@@ -8,8 +8,8 @@ import { type AddressInfo, connect } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { type Authority, certify, freePort, newKey, poll, run } from "@quorate/common";
-import { makeCacheDirectory } from "@quorate/config/internal/cache.ts";
-import { unpack } from "@quorate/config/internal/private-root.ts";
+import { makeCacheDirectory } from "@quorate/config/programs/cache.ts";
+import { unpack } from "@quorate/config/programs/private-root.ts";
 import { exportJWK, generateKeyPair, SignJWT } from "jose";
 
 type Teardown = { readonly teardown: (fn: () => unknown) => void };

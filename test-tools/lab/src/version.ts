@@ -1,5 +1,5 @@
 /** What the PostgreSQL under test has. QUORATE_POSTGRES_VERSION chooses it. */
-import { chosenMajor } from "@quorate/config/internal/postgres-release.ts";
+import { chosenMajor } from "@quorate/config/programs/postgres/release.ts";
 
 export const major = chosenMajor();
 

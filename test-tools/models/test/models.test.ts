@@ -1,7 +1,7 @@
 /** The smallest configuration of each model, and what ties the models to the code. The suite "models" explores all. */
 import { globSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { mutations } from "@quorate/sim/internal/mutations.ts";
+import { mutations } from "@quorate/sim/mutations.ts";
 import t from "tap";
 import { protocol, withoutTwin } from "../protocol-checks.ts";
 import { shardCommit } from "../shard-commit-checks.ts";

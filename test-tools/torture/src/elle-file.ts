@@ -2,7 +2,7 @@
 import { once } from "node:events";
 import { createWriteStream } from "node:fs";
 import { finished } from "node:stream/promises";
-import { formatForElle, type HistoryEvent } from "@quorate/lab/internal/elle.ts";
+import { formatForElle, type HistoryEvent } from "@quorate/lab/checkers/elle.ts";
 
 export type ElleFile = {
   readonly happened: (event: HistoryEvent) => void;

@@ -2,8 +2,8 @@
 import { amcheck, withClient } from "@quorate/lab/checkers/contents.ts";
 import { type Final, type History, isPrefix, judge, type Verdict } from "@quorate/lab/checkers/lists.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
-import { type StockRestore, StockServer } from "@quorate/lab/internal/stock-server.ts";
 import { expectedSum } from "@quorate/lab/load/lists.ts";
+import { type StockRestore, StockServer } from "@quorate/lab/servers/stock-server.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import type { ClientConfig } from "pg";
 

@@ -15,7 +15,7 @@ import { type Keeper, schema, Workload } from "@quorate/lab/load/lists.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
-import { formatEvent } from "@quorate/proto/internal/events.ts";
+import { formatEvent } from "@quorate/proto/coordination/events.ts";
 import { whyNotCheckable } from "../../models/conformance.ts";
 import { Applications, allLoads, prepareApplications } from "./applications.ts";
 import { isExpected } from "./errors.ts";

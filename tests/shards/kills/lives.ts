@@ -7,8 +7,8 @@ import { readFileSync, readlinkSync, writeSync } from "node:fs";
 import path from "node:path";
 import { createLogger } from "@quorate/common";
 import { parseConfig, startGateway } from "@quorate/gateway";
+import { Shared } from "@quorate/gateway/cluster/shared.ts";
 import { loadParser } from "@quorate/gateway/facts/parser.ts";
-import { Shared } from "@quorate/gateway/shared.ts";
 
 const [file = "", addon = "", json = ""] = process.argv.slice(2);
 const detours: Record<number, number> = JSON.parse(json);

@@ -1,6 +1,6 @@
 /** A session that sends requests as bare messages, and writes down the answers so that two servers' can be compared. */
 import type { Duplex } from "node:stream";
-import { type Answer, AnswerWriter, type Message, newAnswer } from "@quorate/sharding/internal/replay.ts";
+import { type Answer, AnswerWriter, type Message, newAnswer } from "@quorate/sharding/replay/index.ts";
 import { describeStatement, flushBytes, int32Bytes, message, query, syncBytes } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import pg from "pg";

@@ -3,7 +3,7 @@
  * is known of the random requests. docs/internals/evidence/shards.md lists all that may differ.
  */
 import { major } from "@quorate/lab/version.ts";
-import { type Answer, areSame, isRefusalCode, tolerateFailure } from "@quorate/sharding/internal/replay.ts";
+import { type Answer, areSame, isRefusalCode, tolerateFailure } from "@quorate/sharding/replay/index.ts";
 import type { Command, Request } from "./random-requests.ts";
 
 /** What is known of a statement that has failed. */

@@ -11,7 +11,7 @@ import { gatewayKeyHash } from "@quorate/config/gateway-key.ts";
 import type { Members } from "@quorate/control/shards/members.ts";
 import { parseConfig, startGateway } from "@quorate/gateway";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { handOutBlocks, type Raw } from "@quorate/lab/internal/blocks.ts";
+import { handOutBlocks, type Raw } from "@quorate/lab/servers/blocks.ts";
 import { binDirectory, type Server } from "@quorate/lab/servers/cluster.ts";
 import { startRawShards, startShardServer } from "@quorate/lab/servers/shards.ts";
 import type pg from "pg";

@@ -9,8 +9,8 @@ Date.now = () => now() + Number(aheadMs);
 // Only now: the gateway reads the time when it is loaded.
 const { createLogger } = await import("@quorate/common");
 const { parseConfig, startGateway } = await import("@quorate/gateway");
-const { Tally } = await import("@quorate/gateway/admin/tally.ts");
-const { heardClock, nextStamp } = await import("@quorate/gateway/shards/snapshots.ts");
+const { Tally } = await import("@quorate/gateway/stats/tally.ts");
+const { heardClock, nextStamp } = await import("@quorate/gateway/shards/connections/clock.ts");
 Tally.prototype.snapshotWasLate = () => void writeSync(1, "late\n");
 
 // Only the clock of stamps runs fast. The native transport reads the system's, so timeouts would go wrong.

@@ -314,10 +314,4 @@ export class Client {
     }
     return true;
   }
-
-  // --- names of release 0.2
-
-  has(link: Link): void {
-    this.setLink(link);
-  }
 }

@@ -804,10 +804,4 @@ export class ShardSession implements Link {
   detach(): undefined {
     return undefined;
   }
-
-  // --- names of release 0.2
-
-  hasBegun(): void {
-    this.noteBegun();
-  }
 }

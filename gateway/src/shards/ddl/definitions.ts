@@ -4,7 +4,7 @@
  */
 
 import { passwordOf, type ShardName, withVerifier } from "@quorate/sharding";
-import { ownLockKeys } from "@quorate/sharding/internal/advisory-locks.ts";
+import { ownLockKeys } from "@quorate/sharding/advisory-locks.ts";
 import { scramVerifierAsync } from "@quorate/wire/scram.ts";
 import { Failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";

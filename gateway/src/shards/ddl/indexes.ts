@@ -5,7 +5,7 @@
 
 import { be } from "@quorate/wire/codec.ts";
 import { readErrorFields } from "@quorate/wire/errors.ts";
-import { quoteIdentifier } from "@quorate/wire/internal/quote.ts";
+import { quoteIdentifier } from "@quorate/wire/quote.ts";
 import { isIndexProgress } from "../../backend/extension-protocol.ts";
 import { literal } from "../../backend/settings.ts";
 import { failure } from "../connections/messages.ts";

@@ -7,7 +7,7 @@
  * gets its transaction block in advance. Most databases have no function that unlocks, and then a lock changes nothing.
  */
 import type { LoadedMap } from "@quorate/sharding";
-import { ownLockClass } from "@quorate/sharding/internal/advisory-locks.ts";
+import { ownLockClass } from "@quorate/sharding/advisory-locks.ts";
 import { literal } from "../../backend/settings.ts";
 import { pins } from "../../facts/statement-facts.ts";
 import { asFailure, failure } from "../connections/messages.ts";

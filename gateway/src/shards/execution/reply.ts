@@ -225,12 +225,6 @@ export class Reply {
       );
     }
   }
-
-  // --- names of release 0.2
-
-  hasRowsFrom(shard: ShardName | undefined): void {
-    this.setRowsFrom(shard);
-  }
 }
 
 /** The tag of the first, with the counts of all. */

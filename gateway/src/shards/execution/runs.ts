@@ -3,7 +3,7 @@
  * rows and reports their numbers, and then writes them run by run. See extension/src/sharding/executor/runs.c.
  */
 import type { ShardName } from "@quorate/sharding";
-import { beforeTriggersSql } from "@quorate/sharding/internal/trigger-code.ts";
+import { beforeTriggersSql } from "@quorate/sharding/texts/trigger-code.ts";
 import { commandComplete, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import type { Node } from "libpg-query";

@@ -14,8 +14,8 @@ import {
   type Route,
   type ShardName,
 } from "@quorate/sharding";
-import { triggerFunctionsSql } from "@quorate/sharding/internal/trigger-code.ts";
-import { insertedTable } from "@quorate/sharding/internal/views.ts";
+import { insertedTable } from "@quorate/sharding/planner/views.ts";
+import { triggerFunctionsSql } from "@quorate/sharding/texts/trigger-code.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { Failure, failure, typesOf, valuesOf, withoutPosition } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";

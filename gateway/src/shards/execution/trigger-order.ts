@@ -1,5 +1,5 @@
 /** Whether the present code of a table's triggers needs the order of the rows, see lib/sharding/src/texts/trigger-code.ts. */
-import { namedFunctionsSql, readCode } from "@quorate/sharding/internal/trigger-code.ts";
+import { namedFunctionsSql, readCode } from "@quorate/sharding/texts/trigger-code.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 
 /** Of functions that call each other. Code that goes deeper keeps the order. */

@@ -5,7 +5,7 @@
  */
 
 import type { LoadedMap, ShardName } from "@quorate/sharding";
-import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import type { Pool } from "../../backend/pool.ts";
 import type { Transport } from "../../transport/transport.ts";
 import { ask } from "../connections/ask.ts";

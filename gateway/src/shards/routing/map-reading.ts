@@ -2,7 +2,7 @@
 
 import { codeOf } from "@quorate/common";
 import { type LoadedMap, mapFromJson } from "@quorate/sharding";
-import { functionCodeSql } from "@quorate/sharding/internal/function-code.ts";
+import { functionCodeSql } from "@quorate/sharding/sql/function-code.ts";
 import { statementsOf } from "../../facts/parser.ts";
 import { knowsChangesSql } from "../connections/extension-versions.ts";
 

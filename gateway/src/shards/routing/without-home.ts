@@ -5,7 +5,7 @@
  */
 
 import type { Parameter, Route } from "@quorate/sharding";
-import { routingOf } from "@quorate/sharding/internal/built-ins.ts";
+import { routingOf } from "@quorate/sharding/built-ins.ts";
 import type { TransactionContext } from "../transactions/context.ts";
 import { type OwnIds, passOwnIds } from "../transactions/own-ids.ts";
 import type { RoutingContext } from "./context.ts";

@@ -4,7 +4,7 @@
  * are batches of the same queue. extension/src/sharding/far/steps.c describes the steps.
  */
 import type { ShardName } from "@quorate/sharding";
-import { ownLockKeys } from "@quorate/sharding/internal/advisory-locks.ts";
+import { ownLockKeys } from "@quorate/sharding/advisory-locks.ts";
 import { referenceLockSql } from "@quorate/sharding/map.ts";
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";

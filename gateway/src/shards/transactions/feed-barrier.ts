@@ -1,6 +1,6 @@
 /** A transaction with definitions, TRUNCATE or handovers writes a mark on its shards, so that feeds give it in one place. */
 import type { ShardName } from "@quorate/sharding";
-import { type BarrierStep, barrierSql, type Mark, markBarrierSql } from "@quorate/sharding/feed.ts";
+import { type BarrierStep, barrierSql, type Mark, markBarrierSql } from "@quorate/sharding/feed/index.ts";
 import { literal } from "../../backend/settings.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import { allOf } from "./snapshots.ts";

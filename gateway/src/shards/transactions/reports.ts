@@ -1,6 +1,6 @@
 /** What the shards of a transaction have reported, until errands.ts acts on it. */
 import type { ShardName } from "@quorate/sharding";
-import type { BarrierStep } from "@quorate/sharding/feed.ts";
+import type { BarrierStep } from "@quorate/sharding/feed/index.ts";
 import { failure } from "../connections/messages.ts";
 import { actAsOne, type Firing, readFiring } from "./firings.ts";
 import { StatementStarts } from "./statement-starts.ts";

@@ -551,11 +551,4 @@ export class Transaction {
       member.guards = shards?.includes(shard) === false ? member.guards : {};
     }
   }
-
-  // --- names of release 0.2
-
-  /** A transaction is no longer kept to one key. */
-  takesKey(_key: unknown): boolean {
-    return true;
-  }
 }

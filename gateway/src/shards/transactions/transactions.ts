@@ -16,7 +16,6 @@ import {
   type NeededShards,
   requireLateSharing,
 } from "./late-snapshots.ts";
-import { NextKey } from "./next-key.ts";
 import {
   copiesHaveChanged,
   copiesReadOn,
@@ -760,15 +759,6 @@ export class Transactions {
       await this.#leave(transaction, () => true);
       this.#current = undefined;
     }
-  }
-
-  // --- names of release 0.2
-
-  #nextKey: NextKey | undefined;
-
-  get nextKey(): NextKey {
-    this.#nextKey ??= new NextKey();
-    return this.#nextKey;
   }
 }
 

@@ -3,7 +3,7 @@
 import { randomBytes } from "node:crypto";
 import { existsSync, writeFileSync } from "node:fs";
 import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { checkLocaleName, createDatabaseLocale } from "@quorate/config/locale.ts";
 import { loginMethodSql } from "@quorate/config/login-roles.ts";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";

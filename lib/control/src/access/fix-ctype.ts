@@ -1,7 +1,7 @@
 /** quorate database fix-ctype: text search and pg_trgm of a database from release 0.1 learn the letters outside ASCII. */
 
 import { poll } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { computedIndexesSql, defaultLocale, hasAsciiCtypeSql } from "@quorate/config/locale.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { describeAll, leaderNode } from "../deployment/observe.ts";

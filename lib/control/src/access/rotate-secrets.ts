@@ -6,7 +6,7 @@
 import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { formerRoleOf, rotatingGroupOf } from "@quorate/config/former-role.ts";
 import { type Rotatable, rotatable } from "@quorate/config/secret-rotation.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";

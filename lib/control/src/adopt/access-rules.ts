@@ -1,7 +1,7 @@
 /** The lines of a server's pg_hba.conf become the access rules of the gateways. Pure. */
 import { isIPv4 } from "node:net";
 import { isLoopback } from "@quorate/config/config-file.ts";
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
 import { blocks, listed, warns } from "./findings.ts";
 

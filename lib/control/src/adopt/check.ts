@@ -1,7 +1,7 @@
 /** The check that comes before every adoption. It says what it finds, and returns what the new cluster takes along. */
 import { formatBytes, messageOf } from "@quorate/common";
-import { withBundles } from "@quorate/config/internal/bundle-list.ts";
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import { withBundles } from "@quorate/config/bundles/list.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import { z } from "zod";
 import { sayFindings } from "../import/findings.ts";
 import { counted, say } from "../report.ts";

@@ -5,7 +5,7 @@
  */
 import { poll } from "@quorate/common";
 import { closedSchema, closedSchemaSql, reopenSql } from "@quorate/config/cluster-record.ts";
-import { quoteLiteral } from "@quorate/wire/internal/quote.ts";
+import { quoteLiteral } from "@quorate/wire/quote.ts";
 import { warn } from "../report.ts";
 import { listed } from "./findings.ts";
 import { findPrimary, type Primary } from "./primary.ts";

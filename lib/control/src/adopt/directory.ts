@@ -12,7 +12,7 @@ import { rename, rm } from "node:fs/promises";
 import path from "node:path";
 import { livePid, makePostgresTempDirectory, messageOf, postgresUser, syncDirectory } from "@quorate/common";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
+import { quoteConfigValue } from "@quorate/wire/quote.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { say } from "../report.ts";

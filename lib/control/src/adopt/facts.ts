@@ -1,7 +1,7 @@
 /** Reads what decides whether a server can be adopted, and what the new cluster takes from it. It changes nothing. */
 import { messageOf } from "@quorate/common";
 import { closedSchema, closedSchemaSql } from "@quorate/config/cluster-record.ts";
-import { libraryNames } from "@quorate/config/internal/paused-libraries.ts";
+import { libraryNames } from "@quorate/config/paused-libraries.ts";
 import type { HbaLine } from "./access-rules.ts";
 import { blocked, namePrefix } from "./primary.ts";
 import { bytesOf, type Sql } from "./sql.ts";

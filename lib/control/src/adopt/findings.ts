@@ -1,5 +1,5 @@
 /** What the check of an adoption finds in a server's facts alone. Pure. */
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import type { Build, Facts } from "./facts.ts";
 
 const maxNamed = 8;

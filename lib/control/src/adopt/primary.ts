@@ -1,9 +1,9 @@
 /** The running primary that is being adopted: how it is found, and how libpq logs in to it. */
 import path from "node:path";
 import { hostPort, messageOf } from "@quorate/common";
-import { ownSession } from "@quorate/common/internal/local-sql.ts";
-import { loginConfig, wantsOtherKind } from "@quorate/common/internal/source-login.ts";
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import { ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { loginConfig, wantsOtherKind } from "@quorate/common/postgres/source-login.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import { majors } from "@quorate/config/majors.ts";
 import { cliErrors } from "../error-codes.ts";
 import { writeForPostgres } from "./private-server.ts";

@@ -23,7 +23,7 @@ import {
   spawnAsPostgres,
   writeDurable,
 } from "@quorate/common";
-import { ownSession } from "@quorate/common/internal/local-sql.ts";
+import { ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";

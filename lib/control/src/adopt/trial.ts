@@ -6,12 +6,12 @@ import { existsSync } from "node:fs";
 import { rm } from "node:fs/promises";
 import path from "node:path";
 import { makePostgresTempDirectory, messageOf } from "@quorate/common";
-import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import { BundleStore, readPiece } from "@quorate/config/internal/bundle-store.ts";
-import { makeView } from "@quorate/config/internal/bundle-view.ts";
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
-import { libraryNames, moduleName } from "@quorate/config/internal/paused-libraries.ts";
-import { quoteIdentifier, quoteLiteral } from "@quorate/wire/internal/quote.ts";
+import { BundleStore, readPiece } from "@quorate/config/bundles/store.ts";
+import { makeView } from "@quorate/config/bundles/view.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
+import { libraryNames, moduleName } from "@quorate/config/paused-libraries.ts";
+import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
+import { quoteIdentifier, quoteLiteral } from "@quorate/wire/quote.ts";
 import { say } from "../report.ts";
 import { type Build, buildSql, type Collation, type Facts } from "./facts.ts";
 import { blocks, judgeBuild, listed, useImport, warns } from "./findings.ts";
@@ -57,7 +57,7 @@ async function getBundles(facts: Facts, settings: Texts, binDir: string) {
   const [bundles, preloads, findings] = [[] as NeededBundle[], [] as string[], [] as Finding[]];
   for (const { name } of entries) {
     try {
-      const { makeBundle } = await import("@quorate/config/internal/bundle-make.ts");
+      const { makeBundle } = await import("@quorate/config/programs/bundles/make.ts");
       say(`getting ${name} from the catalogue`);
       const { file, sha256, manifest } = await makeBundle(name, { prefix });
       bundles.push({ name, sha256, file });

@@ -13,7 +13,7 @@ import {
   syncDirectory,
   writeCheckedJson,
 } from "@quorate/common";
-import { importSpecSchema } from "@quorate/config/internal/import-spec.ts";
+import { importSpecSchema } from "@quorate/config/import-spec.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { z } from "zod";
 import { cliErrors } from "../error-codes.ts";

@@ -1,6 +1,6 @@
 /** The advisor's facts, from the catalogs of PostgreSQL 12 or later. No query waits for a table's lock for long. */
 import { messageOf } from "@quorate/common";
-import type { Counted, Facts } from "@quorate/sharding/advisor.ts";
+import type { Counted, Facts } from "@quorate/sharding/advisor/index.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";

@@ -9,7 +9,7 @@ import {
   messageOf,
   parseJsonText,
 } from "@quorate/common";
-import type { Advice } from "@quorate/sharding/advisor.ts";
+import type { Advice } from "@quorate/sharding/advisor/index.ts";
 import { z } from "zod";
 import { bad } from "../error-codes.ts";
 import { warn } from "../report.ts";

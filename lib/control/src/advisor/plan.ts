@@ -1,7 +1,7 @@
 /** quorate shard plan: asks a database what lib/sharding/src/advisor/ needs to know (docs/shard-an-application.md). */
 import { setFlagsFromString } from "node:v8";
 import { codeOf, formats, stamped } from "@quorate/common";
-import { ownSession } from "@quorate/common/internal/local-sql.ts";
+import { ownSession } from "@quorate/common/postgres/local-sql.ts";
 import {
   type Advice,
   type Answer,
@@ -14,8 +14,8 @@ import {
   type Tenant,
   tenantsBy,
   tenantsIn,
-} from "@quorate/sharding/advisor.ts";
-import { reconsidered } from "@quorate/sharding/internal/advisor/samples.ts";
+} from "@quorate/sharding/advisor/index.ts";
+import { reconsidered } from "@quorate/sharding/advisor/samples.ts";
 import pg from "pg";
 import { leaderNode } from "../deployment/observe.ts";
 import { withSocketOf } from "../deployment/superuser.ts";

@@ -1,7 +1,7 @@
 /** A session that can't harm a busy database: it only reads, holds no lock between statements, and gives up soon. */
 
 import { hostPort, messageOf } from "@quorate/common";
-import { loginConfig, wantsOtherKind } from "@quorate/common/internal/source-login.ts";
+import { loginConfig, wantsOtherKind } from "@quorate/common/postgres/source-login.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { parseSources } from "../import/url.ts";

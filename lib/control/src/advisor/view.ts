@@ -7,7 +7,7 @@ import {
   someOf,
   type Tenant,
   type Way,
-} from "@quorate/sharding/advisor.ts";
+} from "@quorate/sharding/advisor/index.ts";
 import { counted } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 

@@ -6,7 +6,7 @@ import {
   backupConfigSchema,
   filesOfRepository,
 } from "@quorate/config/backup-config.ts";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 
 /** The default: a directory of the cluster, encrypted. Relative to a node's directory, like all in sidecar.json. */
 export function localBackup(pgbackrest: string): BackupConfigInput {

@@ -1,7 +1,7 @@
 /** quorate backup list | now | verify */
 
 import { readReport, statusFor } from "@quorate/backup/backup-report.ts";
-import { nameTimeline } from "@quorate/backup/internal/name-timeline.ts";
+import { nameTimeline } from "@quorate/backup/name-timeline.ts";
 import type { RemotePostgres } from "@quorate/backup/pgbackrest-conf.ts";
 import { placeOf } from "@quorate/backup/place.ts";
 import { codeOf, messageOf, QuorateError, sleep } from "@quorate/common";

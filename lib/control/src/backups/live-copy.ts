@@ -9,7 +9,7 @@ import { type ReplayClient, replayArchive } from "@quorate/backup/archive-replay
 import { shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import { lsnOf, timelineOf } from "@quorate/backup/wal-archive.ts";
 import { postgresUser, run, withinRoom, writeDurable } from "@quorate/common";
-import { ownSession } from "@quorate/common/internal/local-sql.ts";
+import { ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { lifeFile, nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";

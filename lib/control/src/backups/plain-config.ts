@@ -1,5 +1,5 @@
 /** quorate backup config */
-import { type PlainConf, plainConf } from "@quorate/backup/internal/plain-conf.ts";
+import { type PlainConf, plainConf } from "@quorate/backup/plain-conf.ts";
 import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
 import type { Shared } from "@quorate/config/machine-files.ts";
 import { backupsAt } from "../deployment/backups.ts";

@@ -2,14 +2,14 @@
 
 import path from "node:path";
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
+import { waitForArchiver } from "@quorate/backup/archiver-wait.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
-import { waitForArchiver } from "@quorate/backup/internal/archiver-wait.ts";
 import { queueOf, shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import type { RestoreSource } from "@quorate/backup/restore-data.ts";
 import type { RunningCluster } from "@quorate/backup/restore-plan.ts";
 import { defaultSegmentBytes, lsnOf, segmentNumber, timelineOf } from "@quorate/backup/wal-archive.ts";
 import { formatMoment, messageOf, momentExamples, parseMoment, poll } from "@quorate/common";
-import { type LocalServer, localQuery } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery } from "@quorate/common/postgres/local-sql.ts";
 import { isOfLaterEra } from "@quorate/consensus";
 import { manage } from "@quorate/proto/management.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";

@@ -5,11 +5,11 @@
  */
 import { readFile, realpath } from "node:fs/promises";
 import path from "node:path";
-import { findInCatalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import { bundlesIn } from "@quorate/config/internal/bundle-list.ts";
-import { BundleStore } from "@quorate/config/internal/bundle-store.ts";
-import { libraryNames, moduleName, pausedSetting } from "@quorate/config/internal/paused-libraries.ts";
+import { bundlesIn } from "@quorate/config/bundles/list.ts";
+import { BundleStore } from "@quorate/config/bundles/store.ts";
+import { libraryNames, moduleName, pausedSetting } from "@quorate/config/paused-libraries.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
+import { findInCatalogue } from "@quorate/config/programs/bundles/catalogue.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { shellWord, warn } from "../report.ts";
 

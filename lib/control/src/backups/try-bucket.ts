@@ -1,6 +1,6 @@
 /** Tries all rights in a bucket from a machine that may have no data directory yet. */
 import path from "node:path";
-import { trialPlace, tryRights } from "@quorate/backup/internal/rights-trial.ts";
+import { trialPlace, tryRights } from "@quorate/backup/rights-trial.ts";
 import { cleanEnvironment, runAsPostgres } from "@quorate/common";
 import { type BackupSource, withRepository } from "./backup-source.ts";
 

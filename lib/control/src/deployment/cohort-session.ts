@@ -1,8 +1,8 @@
 /** A session with all sidecars of one cluster, for the length of some work. */
 import { createLogger } from "@quorate/common";
 import type { NodeStatus } from "@quorate/proto";
-import { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
-import { wakeIfAsleep } from "@quorate/proto/internal/sleep.ts";
+import { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
+import { wakeIfAsleep } from "@quorate/proto/coordination/sleep.ts";
 import { worksOn } from "../jobs/steps.ts";
 
 export type Sidecars = {

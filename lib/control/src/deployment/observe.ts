@@ -3,7 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { type Condition, conditionOf, fullDirectory, hostPort, messageOf } from "@quorate/common";
 import { type NodeStatus, RpcError } from "@quorate/proto";
-import { askStatus } from "@quorate/proto/internal/kept-clients.ts";
+import { askStatus } from "@quorate/proto/kept-clients.ts";
 import {
   type Description,
   manage,

@@ -2,7 +2,7 @@
  * Measures progress, for waits whose length depends on the size of the data and that therefore have no fixed timeout.
  */
 import { createLogger } from "@quorate/common";
-import { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { say } from "../report.ts";
 import type { Shard } from "./deployment.ts";
 import { grpcAddress } from "./observe.ts";

@@ -5,7 +5,7 @@ import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { hostPort } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import { tunnel } from "@quorate/proto/management.ts";
 import { Tunnels } from "@quorate/proto/tunnels.ts";
 import { localServer } from "../providers/local/files.ts";

@@ -15,9 +15,9 @@ import {
 } from "@quorate/common";
 import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { sidecarAddress } from "@quorate/config/shard-list.ts";
 import { useClientAccess } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";

@@ -4,14 +4,9 @@
  */
 import { hostname } from "node:os";
 import { messageOf } from "@quorate/common";
-import { bundleManifestSchema } from "@quorate/config/internal/bundle.ts";
-import { findInCatalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import {
-  bundlesIn,
-  forMajor,
-  type ListedBundle,
-  listedBundleSchema,
-} from "@quorate/config/internal/bundle-list.ts";
+import { bundleManifestSchema } from "@quorate/config/bundle.ts";
+import { bundlesIn, forMajor, type ListedBundle, listedBundleSchema } from "@quorate/config/bundles/list.ts";
+import { findInCatalogue } from "@quorate/config/programs/bundles/catalogue.ts";
 import type { BundleContents } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type Deployment, programsOf } from "../deployment/deployment.ts";

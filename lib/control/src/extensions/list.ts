@@ -1,6 +1,6 @@
 /** quorate extension list. It needs no leader, because it is also for finding out why a node isn't well. */
 
-import { catalogue } from "@quorate/config/internal/bundle-catalogue.ts";
+import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
 import { type BundleContents, manage } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress, notRunning } from "../deployment/observe.ts";

@@ -1,8 +1,8 @@
 /** Before a major upgrade: each bundle of the cluster needs a counterpart that was built for the new PostgreSQL. */
 import { messageOf } from "@quorate/common";
-import { compareVersions } from "@quorate/config/internal/bundle.ts";
-import { forMajor, type ListedBundle } from "@quorate/config/internal/bundle-list.ts";
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import { compareVersions } from "@quorate/config/bundle.ts";
+import { forMajor, type ListedBundle } from "@quorate/config/bundles/list.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import type { BundleContents } from "@quorate/proto/management.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { listOf, rollOut, survey, tryOnNodes } from "./rollout.ts";

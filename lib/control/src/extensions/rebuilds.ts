@@ -1,5 +1,5 @@
 /** Which bundles were compiled for an earlier minor version. Some fixes of PostgreSQL are in its headers, so these lack them. */
-import { compareVersions } from "@quorate/config/internal/bundle.ts";
+import { compareVersions } from "@quorate/config/bundle.ts";
 import { type BundleContents, manage } from "@quorate/proto/management.ts";
 import type { ClusterNode } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";

@@ -7,7 +7,7 @@ import {
   forMajor,
   type ListedBundle,
   withBundles,
-} from "@quorate/config/internal/bundle-list.ts";
+} from "@quorate/config/bundles/list.ts";
 import { RpcError } from "@quorate/proto";
 import { type BundleContents, manage, type ReplyOf } from "@quorate/proto/management.ts";
 import type { ClusterNode, Deployment, Shard } from "../deployment/deployment.ts";

@@ -4,13 +4,8 @@ import { appendFile, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { commonErrors } from "@quorate/common";
-import { catalogue, findInCatalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import {
-  checksumOf,
-  forEachPiece,
-  type PieceReader,
-  readPiece,
-} from "@quorate/config/internal/bundle-store.ts";
+import { checksumOf, forEachPiece, type PieceReader, readPiece } from "@quorate/config/bundles/store.ts";
+import { catalogue, findInCatalogue } from "@quorate/config/programs/bundles/catalogue.ts";
 import { type BundleContents, manage } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode } from "../deployment/observe.ts";
@@ -73,7 +68,7 @@ async function makeFile(source: string, { major, localBinDir }: ForPrograms): Pr
   if (isFile && !source.endsWith(".deb")) {
     return source;
   }
-  const { makeBundle, makeBundleFromDeb } = await import("@quorate/config/internal/bundle-make.ts");
+  const { makeBundle, makeBundleFromDeb } = await import("@quorate/config/programs/bundles/make.ts");
   if (isFile) {
     return (await makeBundleFromDeb(source, major)).file;
   }
@@ -155,7 +150,7 @@ export async function bringToLeader(
     const has = bundle.modules.join(", ") || "none";
     throw bad(`--preload ${unknown}: ${bundle.name} has no such library. It has: ${has}`);
   }
-  const { withPreload } = await import("@quorate/config/internal/bundle-make.ts");
+  const { withPreload } = await import("@quorate/config/programs/bundles/make.ts");
   return send(address, (await withPreload(file, [...new Set([...bundle.preload, ...preload])])).file, source);
 }
 
@@ -175,7 +170,7 @@ export async function addLibraries(
     return file;
   };
   try {
-    const { withLibraries } = await import("@quorate/config/internal/bundle-make.ts");
+    const { withLibraries } = await import("@quorate/config/programs/bundles/make.ts");
     const { file } = await withLibraries(await download(bundle), await download(old), libraries);
     return await send(address, file, bundle.name);
   } finally {

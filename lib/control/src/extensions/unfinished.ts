@@ -1,8 +1,8 @@
 /** Pure: says which change of the added extensions a cluster has begun but not finished, and what finishes it. */
 
-import { findInCatalogue } from "@quorate/config/internal/bundle-catalogue.ts";
-import { bundlesIn, type ListedBundle } from "@quorate/config/internal/bundle-list.ts";
+import { bundlesIn, type ListedBundle } from "@quorate/config/bundles/list.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
+import { findInCatalogue } from "@quorate/config/programs/bundles/catalogue.ts";
 import { shellWord } from "../report.ts";
 
 type Lists = { readonly settings: Settings; readonly previousSettings: Settings | null };

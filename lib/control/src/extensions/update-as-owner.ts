@@ -5,7 +5,7 @@
  * It is always its session's first statement. After any other one, TimescaleDB has loaded the old version's library, and
  * refuses the update.
  */
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";

@@ -1,5 +1,5 @@
 /** Where a cluster uses the files of a bundle, and what that means for removing or updating it. */
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type { BundleContents } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { leaderNode } from "../deployment/observe.ts";

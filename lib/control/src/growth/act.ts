@@ -1,6 +1,6 @@
 /** Carries out an action of automatic growth. Each one may be interrupted, because the next decision sees what is done. */
 import { randomUUID } from "node:crypto";
-import type { GrowthSettings } from "@quorate/config/internal/growth.ts";
+import type { GrowthSettings } from "@quorate/config/growth.ts";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import type { Target } from "../deployment/target.ts";

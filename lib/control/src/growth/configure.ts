@@ -1,5 +1,5 @@
 /** quorate reshard auto: shows or changes the settings of automatic growth. */
-import { defaultGrowthSettings, type GrowthSettings } from "@quorate/config/internal/growth.ts";
+import { defaultGrowthSettings, type GrowthSettings } from "@quorate/config/growth.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { askLeader, describeAll, takePicture } from "../deployment/observe.ts";
 import { bad, cliErrors } from "../error-codes.ts";

@@ -1,8 +1,8 @@
 /** The rounds of the growth controller: it observes, decides, tells home's leader, and then acts. */
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, type Logger, messageOf } from "@quorate/common";
-import type { GrowthReport, RecordedGrowth } from "@quorate/config/internal/growth.ts";
-import { manageOften } from "@quorate/proto/internal/kept-clients.ts";
+import type { GrowthReport, RecordedGrowth } from "@quorate/config/growth.ts";
+import { manageOften } from "@quorate/proto/kept-clients.ts";
 import { type Deployment, findNode } from "../deployment/deployment.ts";
 import {
   askLeader,

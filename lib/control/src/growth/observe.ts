@@ -1,8 +1,8 @@
 /** Gathers the facts for a decision of automatic growth, from the sidecars and from each shard's leader. */
-import type { GrowthSettings } from "@quorate/config/internal/growth.ts";
+import type { GrowthSettings } from "@quorate/config/growth.ts";
 import { runningJob } from "@quorate/config/jobs.ts";
-import { manageOften } from "@quorate/proto/internal/kept-clients.ts";
-import { canGiveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { manageOften } from "@quorate/proto/kept-clients.ts";
+import { canGiveWaySql } from "@quorate/sharding/sql/sharding-extension.ts";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../deployment/observe.ts";
 import { describeTimeoutMs, joinedShards, openShards } from "../deployment/shard-set.ts";

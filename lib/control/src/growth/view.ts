@@ -1,6 +1,6 @@
 /** Pure: automatic growth for people. */
 import { formatBytes, formatDuration } from "@quorate/common";
-import type { GrowthReport, GrowthSettings } from "@quorate/config/internal/growth.ts";
+import type { GrowthReport, GrowthSettings } from "@quorate/config/growth.ts";
 import type { Description } from "@quorate/proto/management.ts";
 
 /** Only home's leader has one, and only while automatic growth isn't off. */

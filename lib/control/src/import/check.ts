@@ -1,11 +1,7 @@
 /** quorate import check. The leader does the checking, because it is the one that must reach the old server. */
 
 import { hostPort } from "@quorate/common";
-import {
-  type ImportReport,
-  type ImportSpec,
-  importSpecSchema,
-} from "@quorate/config/internal/import-spec.ts";
+import { type ImportReport, type ImportSpec, importSpecSchema } from "@quorate/config/import-spec.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import type { Deployment } from "../deployment/deployment.ts";

@@ -1,5 +1,5 @@
 /** Prints what the check of an import or of an adoption has found. */
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import { say } from "../report.ts";
 
 export function sayFindings(findings: readonly Finding[]): void {

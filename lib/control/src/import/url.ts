@@ -9,7 +9,7 @@ import {
   readPasswordFile,
   readTextFile,
 } from "@quorate/common";
-import { type ImportSpec, sslModes } from "@quorate/config/internal/import-spec.ts";
+import { type ImportSpec, sslModes } from "@quorate/config/import-spec.ts";
 import { bad } from "../error-codes.ts";
 
 /** The parameters that count, and the variables that stand in for them. PGOPTIONS is meant for people's sessions. */

@@ -1,7 +1,7 @@
 /** Asks every gateway of a cluster, whether it is a node's own or a standalone one, through home's sidecars. */
 import { conditionOf, messageOf } from "@quorate/common";
 import { RpcError } from "@quorate/proto";
-import { gatewayAnswerMs, type WatchingGateway } from "@quorate/proto/internal/gateway-questions.ts";
+import { gatewayAnswerMs, type WatchingGateway } from "@quorate/proto/gateway-questions.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";

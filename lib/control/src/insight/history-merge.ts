@@ -1,7 +1,7 @@
 /** Merges the replies of all nodes into the result of `quorate history`. It is pure. */
-import { type AuditEvent, mergeEvents } from "@quorate/proto/internal/events.ts";
-import { figureNames, sampleMs } from "@quorate/proto/internal/history-figures.ts";
-import type { HistoryRange, NodeSummary, Side } from "@quorate/proto/internal/history-operations.ts";
+import { type AuditEvent, mergeEvents } from "@quorate/proto/coordination/events.ts";
+import { figureNames, sampleMs } from "@quorate/proto/history-figures.ts";
+import type { HistoryRange, NodeSummary, Side } from "@quorate/proto/history-operations.ts";
 import type { ReplyOf } from "@quorate/proto/management.ts";
 import { bestOf, compareFigures, type NodeFigures, rounded, seriesOf, sum } from "./history-series.ts";
 import type { Blocker, Gap, History, Mark, Usage, UsageChange } from "./history-types.ts";

@@ -1,7 +1,7 @@
 /** Reads the times of `quorate history`, and divides its period into steps. It is pure. */
 import { parseMoment } from "@quorate/common";
-import { sampleMs } from "@quorate/proto/internal/history-figures.ts";
-import type { HistoryRange } from "@quorate/proto/internal/history-operations.ts";
+import { sampleMs } from "@quorate/proto/history-figures.ts";
+import type { HistoryRange } from "@quorate/proto/history-operations.ts";
 import { bad } from "../error-codes.ts";
 import type { HistoryInput } from "./history-types.ts";
 

@@ -1,6 +1,6 @@
 /** Combines the figures of the nodes into those of the cluster, and finds where they changed. It is pure. */
-import { type Figure, figureNames, figures } from "@quorate/proto/internal/history-figures.ts";
-import type { NodeSummary } from "@quorate/proto/internal/history-operations.ts";
+import { type Figure, figureNames, figures } from "@quorate/proto/history-figures.ts";
+import type { NodeSummary } from "@quorate/proto/history-operations.ts";
 import type { FigureHistory, Series } from "./history-types.ts";
 
 export type NodeFigures = NodeSummary["figures"];

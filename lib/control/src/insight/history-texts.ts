@@ -2,8 +2,8 @@
  * Release 0.3 has stored statements in which values that are written like names were still visible. Nodes keep such
  * records for two days, and restored or stopped ones for longer, so every statement in a reply is cleaned again. It is pure.
  */
-import type { MarkRecord, NodeSummary, Side } from "@quorate/proto/internal/history-operations.ts";
-import { withoutConstants } from "@quorate/wire/internal/fingerprint.ts";
+import type { MarkRecord, NodeSummary, Side } from "@quorate/proto/history-operations.ts";
+import { withoutConstants } from "@quorate/wire/fingerprint.ts";
 
 /** A fingerprint stands in for a statement whose text the gateway doesn't have. */
 function clean(statement: string): string {

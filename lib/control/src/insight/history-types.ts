@@ -1,5 +1,5 @@
 /** The input and the result of `quorate history` (docs/history.md). Times in the result are ISO 8601 in UTC. */
-import type { Figure, FigureInfo } from "@quorate/proto/internal/history-figures.ts";
+import type { Figure, FigureInfo } from "@quorate/proto/history-figures.ts";
 
 export type { Figure, FigureInfo };
 

@@ -1,6 +1,6 @@
 /** quorate history. It asks only sidecars, so it needs neither a leader nor a running Postgres. */
 import { type Condition, conditionOf } from "@quorate/common";
-import type { HistoryRange } from "@quorate/proto/internal/history-operations.ts";
+import type { HistoryRange } from "@quorate/proto/history-operations.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress, whyNoneAnswers } from "../deployment/observe.ts";

@@ -1,6 +1,6 @@
 /** Joins what gateways and servers report into sessions as an operator thinks of them: one for each client. Pure. */
 import { createHash } from "node:crypto";
-import type { BackendReport } from "@quorate/proto/internal/inspection.ts";
+import type { BackendReport } from "@quorate/proto/inspection.ts";
 import type { Gateway, GatewayRow } from "./gateways.ts";
 import type { Backend, Session, SessionState } from "./live-types.ts";
 import { type Owner, ownerKey, type Wait, waitsOf } from "./lock-waits.ts";

@@ -1,5 +1,5 @@
 /** Works out from the servers' locks who waits for whom. Pure. */
-import type { LockReport } from "@quorate/proto/internal/inspection.ts";
+import type { LockReport } from "@quorate/proto/inspection.ts";
 import type { Lock } from "./live-types.ts";
 import type { Server } from "./snapshot.ts";
 

@@ -12,7 +12,7 @@ import {
   type StatementUsage,
   timesOf,
   type Usage,
-} from "@quorate/proto/internal/query-usage.ts";
+} from "@quorate/proto/query-usage.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import type {
   Counts,

@@ -1,5 +1,5 @@
 /** quorate tables, quorate indexes */
-import { type DatabaseReport, type RelationReport, relationsMs } from "@quorate/proto/internal/inspection.ts";
+import { type DatabaseReport, type RelationReport, relationsMs } from "@quorate/proto/inspection.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { bad } from "../error-codes.ts";

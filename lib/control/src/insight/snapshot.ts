@@ -1,5 +1,5 @@
 /** One look at every node of every shard, and at every gateway. What doesn't answer becomes a gap. */
-import type { ServerReport } from "@quorate/proto/internal/inspection.ts";
+import type { ServerReport } from "@quorate/proto/inspection.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";

@@ -1,15 +1,15 @@
 /** Fetches what home's sidecars have collected from the gateways. It asks no PostgreSQL, and wakes no cluster. */
 import { conditionOf, formatDuration } from "@quorate/common";
 import { RpcError } from "@quorate/proto";
-import { gatewayAnswerMs } from "@quorate/proto/internal/gateway-questions.ts";
+import { gatewayAnswerMs } from "@quorate/proto/gateway-questions.ts";
+import { manage } from "@quorate/proto/management.ts";
 import {
   addRunning,
   type NodeUsage,
   type RunningUsage,
   type Usage,
   unpackUsage,
-} from "@quorate/proto/internal/query-usage.ts";
-import { manage } from "@quorate/proto/management.ts";
+} from "@quorate/proto/query-usage.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, whyNoneAnswers } from "../deployment/observe.ts";
 import { gatewaysOf, reasonOf } from "./gateways.ts";

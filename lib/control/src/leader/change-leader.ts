@@ -13,9 +13,9 @@ import {
   preferredTo,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
-import { askLeader, changeAsPlanned } from "@quorate/proto/internal/hand-over.ts";
-import { wakeIfAsleep } from "@quorate/proto/internal/sleep.ts";
+import { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
+import { askLeader, changeAsPlanned } from "@quorate/proto/coordination/hand-over.ts";
+import { wakeIfAsleep } from "@quorate/proto/coordination/sleep.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
 import { anyNode, grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";

@@ -11,8 +11,8 @@ import {
   successors,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
-import { listSlots } from "@quorate/proto/internal/slot-list.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
+import { listSlots } from "@quorate/proto/coordination/slot-list.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";

@@ -1,6 +1,6 @@
 /** Pure: which node an operator's leader change should choose, and what to say if that node can't lead. */
 
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { type NodeId, type Observation, successors } from "@quorate/consensus";
 import { describeCheck, whyUnable } from "@quorate/consensus/checks.ts";
 import { cliErrors } from "../error-codes.ts";

@@ -1,9 +1,9 @@
 /** Finds what keeps a database from leaving, and removes Quorate's objects from the catalogs of a stock server. */
 
 import { hostPort } from "@quorate/common";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { clusterRecordSchema, recordTable, settingsSchema } from "@quorate/config/cluster-record.ts";
-import type { PeerAddress } from "@quorate/config/internal/cohort-addresses.ts";
+import type { PeerAddress } from "@quorate/config/cohort-addresses.ts";
 import { loginMethodSql } from "@quorate/config/login-roles.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import pg from "pg";

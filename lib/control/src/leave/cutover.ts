@@ -10,7 +10,7 @@ import { randomUUID } from "node:crypto";
 import { rm } from "node:fs/promises";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { messageOf, poll } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import { manage, type ReplyOf, type RequestOf } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode, takeSightings } from "../deployment/observe.ts";

@@ -4,8 +4,8 @@
  * the target, unless the user has named one.
  */
 import { targetNames } from "@quorate/backup/archive-replay.ts";
-import { restoreHeading } from "@quorate/backup/internal/auto-conf.ts";
-import { findArchiveEnd, findLastRecord, type PlainArchive } from "@quorate/backup/internal/plain-archive.ts";
+import { restoreHeading } from "@quorate/backup/auto-conf.ts";
+import { findArchiveEnd, findLastRecord, type PlainArchive } from "@quorate/backup/plain-archive.ts";
 import { historyFileName, lsnOf, lsnText } from "@quorate/backup/wal-archive.ts";
 import { messageOf } from "@quorate/common";
 import { bad } from "../error-codes.ts";

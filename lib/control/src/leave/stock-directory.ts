@@ -17,9 +17,9 @@ import {
 import { linesOfFile } from "@quorate/config/access-lines.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
-import { accessFile, hbaOfAccess, hbaOfNode } from "@quorate/config/internal/stock-hba.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { accessFile, hbaOfAccess, hbaOfNode } from "@quorate/config/stock-hba.ts";
 import { z } from "zod";
 import { bad, cliErrors } from "../error-codes.ts";
 import { say, shellWord, warn } from "../report.ts";

@@ -1,9 +1,9 @@
 /** The configuration files of the stock server, made from those of a node. Pure. */
 import type { Limits } from "@quorate/backup/control-file.ts";
-import { libraryNames, moduleName } from "@quorate/config/internal/paused-libraries.ts";
 import { loginGroupOf, loginMethods } from "@quorate/config/login-roles.ts";
+import { libraryNames, moduleName } from "@quorate/config/paused-libraries.ts";
 import { defaultSettings, type Settings } from "@quorate/config/postgres-settings.ts";
-import { quoteConfigValue } from "@quorate/wire/internal/quote.ts";
+import { quoteConfigValue } from "@quorate/wire/quote.ts";
 
 /** These name the node's own files, addresses, archive or leader. The sidecar has overridden most of them anyway. */
 const ofNode =

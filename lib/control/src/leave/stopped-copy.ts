@@ -4,8 +4,8 @@ import { closeSync, existsSync, openSync, readFileSync } from "node:fs";
 import { rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { modestMemory, reasonIn } from "@quorate/backup/archive-replay.ts";
+import { replaceEndOfAutoConf, restoreHeading } from "@quorate/backup/auto-conf.ts";
 import { limitsIn } from "@quorate/backup/control-file.ts";
-import { replaceEndOfAutoConf, restoreHeading } from "@quorate/backup/internal/auto-conf.ts";
 import { lsnOf, lsnText } from "@quorate/backup/wal-archive.ts";
 import {
   cleanEnvironment,
@@ -15,8 +15,8 @@ import {
   spawnAsPostgres,
   splitHostPort,
 } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
-import { type PeerAddress, peerAddresses } from "@quorate/config/internal/cohort-addresses.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
+import { type PeerAddress, peerAddresses } from "@quorate/config/cohort-addresses.ts";
 import { readRulesetText } from "@quorate/config/node-formats.ts";
 import pg from "pg";
 import { accepts } from "../deployment/observe.ts";

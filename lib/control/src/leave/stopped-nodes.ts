@@ -8,7 +8,7 @@ import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { chmod, chown, link, mkdir, readdir, rm, symlink } from "node:fs/promises";
 import path from "node:path";
 import { targetSettings } from "@quorate/backup/archive-replay.ts";
-import { type LogEnd, readLogEnd } from "@quorate/backup/internal/log-end.ts";
+import { type LogEnd, readLogEnd } from "@quorate/backup/log-end.ts";
 import { lsnText } from "@quorate/backup/wal-archive.ts";
 import {
   codeOf,
@@ -22,11 +22,11 @@ import {
   writeCheckedJson,
 } from "@quorate/common";
 import { linesOfFile } from "@quorate/config/access-lines.ts";
-import { removalByLeaving, removalSchema } from "@quorate/config/internal/removal.ts";
-import { hbaOfNode } from "@quorate/config/internal/stock-hba.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
+import { removalByLeaving, removalSchema } from "@quorate/config/removal.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { hbaOfNode } from "@quorate/config/stock-hba.ts";
 import { bad } from "../error-codes.ts";
 import { done, say, warn } from "../report.ts";
 import { removeTailLeftovers } from "./dropped-tail.ts";

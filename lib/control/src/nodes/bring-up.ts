@@ -1,7 +1,7 @@
 /** Performs the steps of cluster/bring-up-step.ts until the cluster is whole, and says what it does. */
 import { createLogger, messageOf } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import {
   type CohortNode,
   cohortIds,
@@ -10,8 +10,8 @@ import {
   type Ruleset,
   withLife,
 } from "@quorate/consensus";
-import { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
-import { wakeIfAsleep } from "@quorate/proto/internal/sleep.ts";
+import { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
+import { wakeIfAsleep } from "@quorate/proto/coordination/sleep.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";

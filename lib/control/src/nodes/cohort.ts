@@ -9,8 +9,8 @@ import {
   type Observation,
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
-import { describeStep, isAction, performStep } from "@quorate/proto/internal/cohort-steps.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
+import { describeStep, isAction, performStep } from "@quorate/proto/coordination/cohort-steps.ts";
 import { withCohortSession } from "../deployment/cohort-session.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { sidecarsOf } from "../deployment/observe.ts";

@@ -1,6 +1,6 @@
 /** Pure: the goal of the cohort after a change of its members or its policy. */
 
-import type { ChosenPolicy } from "@quorate/config/internal/policy-text.ts";
+import type { ChosenPolicy } from "@quorate/config/policy-text.ts";
 import {
   type CohortGoal,
   type CohortNode,
@@ -9,7 +9,7 @@ import {
   type Policy,
   type Ruleset,
 } from "@quorate/consensus";
-import { addressProperties } from "@quorate/proto/internal/addresses.ts";
+import { addressProperties } from "@quorate/proto/coordination/addresses.ts";
 import type { ClusterNode } from "../deployment/deployment.ts";
 import type { MemberChange } from "../deployment/provider.ts";
 import { bad, cliErrors } from "../error-codes.ts";

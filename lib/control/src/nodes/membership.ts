@@ -4,7 +4,7 @@
  */
 
 import { hostPort } from "@quorate/common";
-import { knownPolicies, parsePolicy } from "@quorate/config/internal/policy-text.ts";
+import { knownPolicies, parsePolicy } from "@quorate/config/policy-text.ts";
 import { cohortIds, dryRunCohortChange, type NodeId, nodeId, type Observation } from "@quorate/consensus";
 import { z } from "zod";
 import { type ClusterNode, type Deployment, findNode } from "../deployment/deployment.ts";

@@ -10,7 +10,7 @@ import {
   whyUnable,
 } from "@quorate/consensus";
 import { type ControlAction, connectSidecar } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { type ClusterNode, findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";

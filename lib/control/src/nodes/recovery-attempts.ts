@@ -1,6 +1,6 @@
 /** What `cluster recover` does when the elections of the recovery fail, too: it says why, and tries the next node. */
 import type { RecordedRecovery } from "@quorate/config/cluster-record.ts";
-import { failedElections, termsOf } from "@quorate/consensus/internal/era-witnesses.ts";
+import { failedElections, termsOf } from "@quorate/consensus/era-witnesses.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { takeSightings } from "../deployment/observe.ts";

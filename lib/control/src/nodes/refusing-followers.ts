@@ -4,7 +4,7 @@
  */
 import { whyNoSessions, whyUnable } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { cliErrors } from "../error-codes.ts";
 import { checkJob } from "../jobs/steps.ts";
 import { say } from "../report.ts";

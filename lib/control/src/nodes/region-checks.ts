@@ -1,6 +1,6 @@
 /** What the policy standby-region needs of a cluster. */
 
-import { parsePolicy } from "@quorate/config/internal/policy-text.ts";
+import { parsePolicy } from "@quorate/config/policy-text.ts";
 import { formatStandby, type Standby, standbyIn } from "@quorate/consensus";
 import type { Shard } from "../deployment/deployment.ts";
 import { takePicture } from "../deployment/observe.ts";

@@ -11,7 +11,7 @@ import {
   noLsn,
   whyNotStopped,
 } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { z } from "zod";
 import { findNode, type Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";

@@ -1,5 +1,5 @@
 /** quorate cluster suspend, quorate cluster resume */
-import { isAsleep, suspendCluster, untilSuspended, wakeCluster } from "@quorate/proto/internal/sleep.ts";
+import { isAsleep, suspendCluster, untilSuspended, wakeCluster } from "@quorate/proto/coordination/sleep.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";

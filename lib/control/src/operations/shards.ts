@@ -1,5 +1,5 @@
 /** Operations that change which shards there are, and their ranges. */
-import { growthSettingsSchema } from "@quorate/config/internal/growth.ts";
+import { growthSettingsSchema } from "@quorate/config/growth.ts";
 import { z } from "zod";
 import { bad } from "../error-codes.ts";
 import { done } from "../report.ts";

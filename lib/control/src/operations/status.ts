@@ -1,5 +1,5 @@
 /** Operations that look at a cluster, and change nothing. */
-import { logLevels } from "@quorate/common/internal/log-search.ts";
+import { logLevels } from "@quorate/common/log-search.ts";
 import { z } from "zod";
 import { isForAllShards } from "../deployment/target.ts";
 import { optional, row } from "./row.ts";

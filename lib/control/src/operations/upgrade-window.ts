@@ -1,12 +1,7 @@
 /** Refuses operations on a cluster that runs a release which is too old for this one (docs/upgrade.md). */
-import {
-  compareReleases,
-  oldestPeer,
-  waysOfCluster,
-  whyNotBeside,
-} from "@quorate/common/internal/upgrade-window.ts";
-import { releasesOf } from "@quorate/proto/internal/peer-releases.ts";
+import { compareReleases, oldestPeer, waysOfCluster, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import { isFirstRelease, manage } from "@quorate/proto/management.ts";
+import { releasesOf } from "@quorate/proto/peer-releases.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";

@@ -1,8 +1,8 @@
 /** Makes the three copies of a replay: two without shards, and one that is sharded by the user's plan. */
 import { randomBytes } from "node:crypto";
 import { codeOf, messageOf } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
-import type { CopyName } from "@quorate/sharding/internal/replay.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
+import type { CopyName } from "@quorate/sharding/replay/index.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { PlanFile } from "../advisor/plan-file.ts";

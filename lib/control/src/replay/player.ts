@@ -16,8 +16,8 @@ import {
   Tally,
   type Verdict,
   wayAfter,
-} from "@quorate/sharding/internal/replay.ts";
-import { fingerprintOf } from "@quorate/wire/internal/fingerprint.ts";
+} from "@quorate/sharding/replay/index.ts";
+import { fingerprintOf } from "@quorate/wire/fingerprint.ts";
 import { cliErrors } from "../error-codes.ts";
 import { Activity, anyAnswered } from "./activity.ts";
 import type { Copies } from "./copies.ts";

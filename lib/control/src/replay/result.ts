@@ -6,7 +6,7 @@ import {
   type SlowStatement,
   type Tally,
   uncomparedReason,
-} from "@quorate/sharding/internal/replay.ts";
+} from "@quorate/sharding/replay/index.ts";
 import { counted } from "../report.ts";
 import type { ShardWork, TableVerdict } from "./tables.ts";
 

@@ -2,7 +2,7 @@
  * Keeps the sequences of the copies at the same values. Shards usually draw ids from blocks of their own, but a recorded
  * statement names the ids that one server gave out. So the sharded copy's sequences are ordered.
  */
-import { copyNames, DrawnIds, type IdColumn } from "@quorate/sharding/internal/replay.ts";
+import { copyNames, DrawnIds, type IdColumn } from "@quorate/sharding/replay/index.ts";
 import pg from "pg";
 import { type Copies, type Copy, drawingColumnsSql, sequencesFromSql } from "./copies.ts";
 

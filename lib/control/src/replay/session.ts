@@ -1,7 +1,7 @@
 /** A client's session on one copy. It sends a recorded statement as the client did, and writes down the answer. */
 import { connect } from "node:net";
 import type { Duplex } from "node:stream";
-import { type Answer, AnswerWriter, newAnswer, type Step } from "@quorate/sharding/internal/replay.ts";
+import { type Answer, AnswerWriter, newAnswer, type Step } from "@quorate/sharding/replay/index.ts";
 import { cancelRequest, int32Bytes, message, query, syncBytes, terminateBytes } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import pg from "pg";

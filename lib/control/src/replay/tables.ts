@@ -6,7 +6,7 @@ import {
   RowComparison,
   type Verdict,
   verdictOfRows,
-} from "@quorate/sharding/internal/replay.ts";
+} from "@quorate/sharding/replay/index.ts";
 import pg from "pg";
 import { column } from "../shards/sessions.ts";
 import { type Copies, type Copy, isOwnSchemaSql } from "./copies.ts";

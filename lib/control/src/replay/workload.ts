@@ -11,7 +11,7 @@ import {
   ScriptReader,
   type Step,
   whyLeftOut,
-} from "@quorate/sharding/internal/replay.ts";
+} from "@quorate/sharding/replay/index.ts";
 import { bad } from "../error-codes.ts";
 
 /** `bytes`: its size when the command began, because a server may still be writing to it. */

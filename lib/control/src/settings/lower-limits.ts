@@ -4,7 +4,7 @@
  */
 import { type NodeId, noLsn, successors } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";

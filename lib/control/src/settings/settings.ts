@@ -5,11 +5,11 @@
 
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, hostPort, messageOf } from "@quorate/common";
-import { bundlesSetting } from "@quorate/config/internal/bundle-list.ts";
+import { bundlesSetting } from "@quorate/config/bundles/list.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";

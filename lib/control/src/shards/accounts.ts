@@ -4,8 +4,8 @@
  */
 
 import { shardedDatabases } from "@quorate/backup/common-point.ts";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 import { shareLogins } from "../access/spread-logins.ts";
 import { shareSecrets } from "../access/spread-secret.ts";

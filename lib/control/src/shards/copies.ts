@@ -3,7 +3,7 @@
  * each is restored by itself, and stays closed until "quorate shard join".
  */
 import { type Ask, shardedDatabases } from "@quorate/backup/common-point.ts";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { restoredTable } from "@quorate/config/cluster-record.ts";
 import { parseName } from "@quorate/sharding/resolve.ts";
 import pg from "pg";

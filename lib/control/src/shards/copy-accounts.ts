@@ -1,7 +1,7 @@
 /** Gives a new shard what home has outside of its databases: roles, the databases themselves, and their settings. */
 import path from "node:path";
 import { run } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import { revokedGroup } from "@quorate/config/login-roles.ts";
 import pg from "pg";
 import { checkJob } from "../jobs/steps.ts";

@@ -5,7 +5,7 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { unsafeChecksSql } from "@quorate/common/internal/unsafe-checks.ts";
+import { unsafeChecksSql } from "@quorate/common/postgres/unsafe-checks.ts";
 import { ownExtensions } from "@quorate/config/sql-versions.ts";
 import { referenceLockSql } from "@quorate/sharding/map.ts";
 import { pipeRows } from "@quorate/wire/copy-pipe.ts";

@@ -2,7 +2,7 @@
  * Whether a database may be dropped to make room for a shard's copy. Extensions don't count, nor what CREATE DATABASE has
  * copied from template1 and nobody has changed.
  */
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import type pg from "pg";
 import { column, Sessions } from "./sessions.ts";
 

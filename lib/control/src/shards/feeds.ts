@@ -1,7 +1,7 @@
 /** Change feeds go on when a shard comes or goes (docs/internals/decisions/0040-one-change-feed.md). */
 
 import { poll } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import type pg from "pg";
 import { commitStep } from "../jobs/steps.ts";
 import { say } from "../report.ts";

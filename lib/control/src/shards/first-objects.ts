@@ -1,6 +1,6 @@
 /** What release 0.1 has created keeps that release's rules. Home has the list, and shards that came later need a copy. */
 import { messageOf } from "@quorate/common";
-import { beganAtFirstVersionSql } from "@quorate/sharding/internal/shard-map-copy.ts";
+import { beganAtFirstVersionSql } from "@quorate/sharding/sql/shard-map-copy.ts";
 import type pg from "pg";
 import type { Shard } from "../deployment/deployment.ts";
 import { everyShard } from "../deployment/shard-set.ts";

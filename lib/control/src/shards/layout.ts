@@ -1,7 +1,7 @@
 /** Which shards a database has, and their ranges: quorate shard list. */
 
 import { codeOf } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import { isNumbered, maxShards, nextShardName } from "@quorate/config/topology.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import { describeRange, originsOfIsolated, rangesSql } from "@quorate/sharding/ranges.ts";

@@ -1,7 +1,7 @@
 /** Measures size and load on each shard's leader. Both are bounded samples: see docs/resharding.md. */
 
 import { codeOf, messageOf } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import pg from "pg";
 import type { Shard } from "../deployment/deployment.ts";
 import { openShard } from "../deployment/shard-set.ts";

@@ -9,8 +9,8 @@
  * Nor does the clock: the log has each ceiling before the commits that use it.
  */
 import { codeOf, messageOf } from "@quorate/common";
-import { raiseSequences } from "@quorate/common/internal/raise-sequences.ts";
-import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
+import { raiseSequences } from "@quorate/common/postgres/raise-sequences.ts";
+import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import type pg from "pg";
 import type { Shard } from "../deployment/deployment.ts";
 import { openShards } from "../deployment/shard-set.ts";

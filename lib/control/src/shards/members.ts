@@ -4,9 +4,9 @@
  */
 
 import { codeOf, poll, sleep } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
-import { giveWaySql, spareSnapshotsSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import { evenRanges, referenceLockSql } from "@quorate/sharding/map.ts";
+import { giveWaySql, spareSnapshotsSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";

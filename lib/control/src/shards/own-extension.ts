@@ -5,7 +5,7 @@
  *
  * The low ids of the schema, the database and its owner stay. Dumps select those by name.
  */
-import { changedRightsSql } from "@quorate/sharding/internal/shard-map-copy.ts";
+import { changedRightsSql } from "@quorate/sharding/sql/shard-map-copy.ts";
 
 /** Fails with 2BP01 if something depends on the extension. Rights that users have changed are carried over. */
 export const recreateExtensionSql = `do $$

@@ -2,7 +2,7 @@
 import { once } from "node:events";
 import { makeCommonPoint, type ShardLeader } from "@quorate/backup/common-point.ts";
 import { codeOf, messageOf, poll } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import { backupsOf } from "../backups/backup.ts";
 import { backupsAt } from "../deployment/backups.ts";

@@ -1,7 +1,7 @@
 /** How long the switch of a move or reshard will hold the application. Each table adds to it, however few rows it has. */
 
 import { codeOf } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import type pg from "pg";
 import { column, Sessions } from "./sessions.ts";
 

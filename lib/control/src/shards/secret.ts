@@ -1,7 +1,7 @@
 /** What `quorate secret backup` prints for all shards, and how it leads to their backups when no node is left. */
 
 import { existsSync, statSync } from "node:fs";
-import { listBackups } from "@quorate/backup/internal/archive-histories.ts";
+import { listBackups } from "@quorate/backup/archive-histories.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { formats, messageOf } from "@quorate/common";
 import { ConfigError, parseConfigFile } from "@quorate/config/config-file.ts";

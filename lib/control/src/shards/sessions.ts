@@ -1,7 +1,7 @@
 /** The superuser's sessions on the leaders of shards, and one transaction over several of them. */
 import { randomBytes } from "node:crypto";
 import { shardedDatabases } from "@quorate/backup/common-point.ts";
-import { type LocalServer, localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { nameOf, stampSuffix } from "@quorate/sharding/resolve.ts";
 import pg from "pg";
 import { betweenSteps } from "../interrupt.ts";

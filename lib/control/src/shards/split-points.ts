@@ -1,6 +1,7 @@
 /** quorate reshard split --by size | load: measures the shard, and chooses where its range is cut. */
-import { cutsByWeight, heaviestKey, sumOf } from "@quorate/sharding/internal/weights.ts";
+
 import { percent, type Reshard, wholeSpanOf } from "@quorate/sharding/ranges.ts";
+import { cutsByWeight, heaviestKey, sumOf } from "@quorate/sharding/weights.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { openShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";

@@ -4,7 +4,7 @@
  */
 
 import { codeOf, messageOf } from "@quorate/common";
-import { hasShadowsSql, isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { hasShadowsSql, isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 import type { Deployment } from "../deployment/deployment.ts";
 import { needJoined } from "../deployment/shard-set.ts";

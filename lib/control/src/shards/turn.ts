@@ -1,6 +1,6 @@
 /** Commands that change which shards there are take turns, by a lock at home. */
 
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import { type Deployment, processesOf, type Shard } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { openShard } from "../deployment/shard-set.ts";

@@ -1,7 +1,7 @@
 /** Pure: all shards on one page, for people and for --json. */
 
 import { ago } from "@quorate/backup/backup-report.ts";
-import type { GrowthReport } from "@quorate/config/internal/growth.ts";
+import type { GrowthReport } from "@quorate/config/growth.ts";
 import type { PointState } from "@quorate/config/restore-points.ts";
 import type { Doubt } from "@quorate/proto/shards.ts";
 import { growthLines } from "../growth/view.ts";

@@ -3,10 +3,10 @@
  * because the files don't always shrink when rows leave.
  */
 
-import { hashOfText } from "@quorate/sharding/internal/key-values.ts";
-import type { Weighted, Weights } from "@quorate/sharding/internal/weights.ts";
 import { type KeyType, keyTypes, nullKeyHash } from "@quorate/sharding/key-hash.ts";
+import { hashOfText } from "@quorate/sharding/key-values.ts";
 import { keyTypesSql } from "@quorate/sharding/ranges.ts";
+import type { Weighted, Weights } from "@quorate/sharding/weights.ts";
 import type pg from "pg";
 import { column } from "./sessions.ts";
 

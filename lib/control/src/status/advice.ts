@@ -3,8 +3,8 @@
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { readLastExit } from "@quorate/common";
 import { isFormerData } from "@quorate/config/node-paths.ts";
-import { canFulfil, parseRule, type Rule, ruleNodes, sayRule } from "@quorate/consensus/internal/rule.ts";
-import { strainOf } from "@quorate/consensus/internal/strain.ts";
+import { canFulfil, parseRule, type Rule, ruleNodes, sayRule } from "@quorate/consensus/rule.ts";
+import { strainOf } from "@quorate/consensus/strain.ts";
 import { type NodeId, nodeId, parseLsn } from "@quorate/consensus/types.ts";
 import { failedCheckLines, unknownCheckLines } from "./check-advice.ts";
 import type { ClusterPicture, NodePicture } from "./cluster-status.ts";

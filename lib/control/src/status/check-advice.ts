@@ -1,6 +1,6 @@
 /** What `status`, `explain` and the web page say about the nodes' checks. Pure. */
 import type { Ability, Check } from "@quorate/consensus";
-import { sessionsCheck } from "@quorate/consensus/internal/checks.ts";
+import { sessionsCheck } from "@quorate/consensus/checks.ts";
 import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
 import { hasFullLockTable } from "./warning-advice.ts";
 

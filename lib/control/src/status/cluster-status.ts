@@ -9,8 +9,8 @@ import {
 } from "@quorate/backup/backup-report.ts";
 import { type Condition, formatDuration } from "@quorate/common";
 import type { Check, Delays } from "@quorate/consensus";
-import { whyNoSessions } from "@quorate/consensus/internal/checks.ts";
-import { failedElections, termsOf } from "@quorate/consensus/internal/era-witnesses.ts";
+import { whyNoSessions } from "@quorate/consensus/checks.ts";
+import { failedElections, termsOf } from "@quorate/consensus/era-witnesses.ts";
 import { replayDelayOf } from "@quorate/consensus/leadership.ts";
 import { isCounted } from "@quorate/consensus/node-status.ts";
 import { formatLsn } from "@quorate/consensus/types.ts";

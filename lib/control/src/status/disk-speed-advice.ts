@@ -1,5 +1,5 @@
 /** What `status` says about disks that hang, and about a leader whose disk is much slower than the others. Pure. */
-import { hasBusierDisk, hasMuchSlowerDisk } from "@quorate/consensus/internal/disk-speed.ts";
+import { hasBusierDisk, hasMuchSlowerDisk } from "@quorate/consensus/disk-speed.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
 
 export function slowDiskLines({ leader, nodes, ruleset }: ClusterPicture): string[] {

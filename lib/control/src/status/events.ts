@@ -1,9 +1,9 @@
 /** quorate events: the audit trail, put together from all nodes in reach. */
 import { randomBytes } from "node:crypto";
 import { type Condition, conditionOf, messageOf } from "@quorate/common";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { connectSidecar } from "@quorate/proto";
-import { type AuditEvent, AuditTrail, mergeEvents } from "@quorate/proto/internal/events.ts";
+import { type AuditEvent, AuditTrail, mergeEvents } from "@quorate/proto/coordination/events.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, whyNoneAnswers } from "../deployment/observe.ts";
 import { warn } from "../report.ts";

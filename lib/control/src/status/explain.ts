@@ -3,8 +3,8 @@
  */
 
 import { codeOf, guardedGet, messageOf, SecretFile } from "@quorate/common";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import {
   builtInPolicies,
   type CohortNode,
@@ -15,7 +15,7 @@ import {
   nodeId,
   type Ruleset,
 } from "@quorate/consensus";
-import { readRuleset } from "@quorate/proto/internal/coordinator-shell.ts";
+import { readRuleset } from "@quorate/proto/coordination/coordinator-shell.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { accessOf, type ClusterOrchestrator, type Deployment, type Shard } from "../deployment/deployment.ts";
 import { describeAll, takePicture, takeSightings } from "../deployment/observe.ts";

@@ -1,7 +1,7 @@
 /** Pure: log lines of all components become one readable story, ordered by time. */
 import { isForeseen } from "@quorate/common";
-import type { LogLevel } from "@quorate/common/internal/log-search.ts";
-import { mergeByTime } from "@quorate/common/internal/wrong-clocks.ts";
+import type { LogLevel } from "@quorate/common/log-search.ts";
+import { mergeByTime } from "@quorate/common/wrong-clocks.ts";
 
 export type StoryLine = {
   readonly timeMs: number;

@@ -9,7 +9,7 @@ import {
   type LogLine,
   matchesFilter,
   searchLog,
-} from "@quorate/common/internal/log-search.ts";
+} from "@quorate/common/log-search.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import type { LogLocation, NodeLog, ProcessLog } from "../deployment/provider.ts";

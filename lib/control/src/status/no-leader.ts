@@ -1,6 +1,6 @@
 /** Why no node leads: what the nodes do now. */
 import { readLastExit } from "@quorate/common";
-import { whyNoLeader } from "@quorate/consensus/internal/no-leader.ts";
+import { whyNoLeader } from "@quorate/consensus/no-leader.ts";
 import { parseLsn } from "@quorate/consensus/types.ts";
 import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
 

@@ -1,5 +1,5 @@
 /** What `status` says about bad pages. Pure. */
-import { describeBadPage } from "@quorate/consensus/internal/page-rows.ts";
+import { describeBadPage } from "@quorate/consensus/page-rows.ts";
 import type { ClusterPicture, NodePicture } from "./cluster-status.ts";
 
 const isDamaged = ({ pages }: NodePicture): boolean => (pages?.bad.length ?? 0) > 0;

@@ -1,7 +1,7 @@
 /** Pure: how far the standby regions are behind, and what an operator must know about them. */
 import { formatBytes } from "@quorate/backup/backup-report.ts";
-import { formatStandby, regionsOf, type Standby, standbyOf } from "@quorate/consensus/internal/regions.ts";
-import { parseRuleset } from "@quorate/consensus/internal/ruleset.ts";
+import { formatStandby, regionsOf, type Standby, standbyOf } from "@quorate/consensus/regions.ts";
+import { parseRuleset } from "@quorate/consensus/ruleset.ts";
 import { parseLsn } from "@quorate/consensus/types.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { ClusterPicture, NodePicture } from "./cluster-status.ts";

@@ -1,7 +1,7 @@
 /** Pure: the lines of `quorate status` that come from the nodes' descriptions of themselves. */
 
 import { runningRelease } from "@quorate/common";
-import { isTooOld, oldestPeer } from "@quorate/common/internal/upgrade-window.ts";
+import { isTooOld, oldestPeer } from "@quorate/common/upgrade-window.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import { unfinishedChanges } from "../extensions/unfinished.ts";
 import { growthOf, growthWarnings } from "../growth/view.ts";

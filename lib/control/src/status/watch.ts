@@ -2,7 +2,7 @@
 import { once } from "node:events";
 import { isDeepStrictEqual } from "node:util";
 import { sleep } from "@quorate/common";
-import { CohortWatcher } from "@quorate/proto/internal/cohort-watcher.ts";
+import { CohortWatcher } from "@quorate/proto/coordination/cohort-watcher.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { describeAll, grpcAddress, pictureFrom, sightingOf } from "../deployment/observe.ts";
 import { type JobStatus, jobStatuses, presentJobs, type WorkflowStatus, workflowsOf } from "../jobs/view.ts";

@@ -1,6 +1,6 @@
 /** The files of a support bundle: where each comes from, and which rule of shareable.ts it passes through. */
 import { guardedGet, runningRelease, SecretFile } from "@quorate/common";
-import type { LogFilter, LogLine } from "@quorate/common/internal/log-search.ts";
+import type { LogFilter, LogLine } from "@quorate/common/log-search.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { accessOf, type ClusterNode, type Deployment } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";

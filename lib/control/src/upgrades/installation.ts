@@ -8,8 +8,8 @@ import { existsSync } from "node:fs";
 import path from "node:path";
 import { buildAddon, findOsUser, messageOf, needServers, run } from "@quorate/common";
 import { readableProgram } from "@quorate/common/drop-root.ts";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
 import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
 
@@ -52,7 +52,7 @@ export function nativeTransport(): boolean {
   return hasAddon;
 }
 
-const archiveCache = () => import("@quorate/config/internal/archive-cache.ts");
+const archiveCache = () => import("@quorate/config/programs/release/archive-cache.ts");
 let givenArchive: Promise<void> | undefined;
 
 async function installArchive(location: string): Promise<void> {
@@ -96,13 +96,13 @@ function forNodes(file: string): string {
 }
 
 async function cachedPrograms(wanted: number | undefined): Promise<string> {
-  const { chosenMajor } = await import("@quorate/config/internal/postgres-release.ts");
+  const { chosenMajor } = await import("@quorate/config/programs/postgres/release.ts");
   const major = wanted ?? chosenMajor();
   const archived = (await archives()).archivedPostgres(major);
   if (archived !== undefined) {
     return path.join(archived, "bin");
   }
-  const { ensurePostgres } = await import("@quorate/config/internal/postgres-ensure.ts");
+  const { ensurePostgres } = await import("@quorate/config/programs/postgres/ensure.ts");
   return (await ensurePostgres({ major })).bin;
 }
 
@@ -173,7 +173,7 @@ export async function pgbackrestProgram(): Promise<string> {
   if (archive !== undefined) {
     return path.join(archive.directory, "pgbackrest/bin/pgbackrest");
   }
-  const { ensurePgbackrest } = await import("@quorate/config/internal/pgbackrest.ts");
+  const { ensurePgbackrest } = await import("@quorate/config/programs/pgbackrest.ts");
   try {
     return (await ensurePgbackrest()).command;
   } catch (error) {

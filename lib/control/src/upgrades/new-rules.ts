@@ -5,7 +5,7 @@
  */
 
 import { compareSqlVersions } from "@quorate/config/sql-versions.ts";
-import { beganAtFirstVersionSql } from "@quorate/sharding/internal/shard-map-copy.ts";
+import { beganAtFirstVersionSql } from "@quorate/sharding/sql/shard-map-copy.ts";
 
 export type Affected = { readonly database: string; readonly object: string; readonly rule: string };
 

@@ -3,10 +3,10 @@ import { existsSync, statSync } from "node:fs";
 import path from "node:path";
 import { formats, messageOf, postgresUser, readToEdit, writeAsOwnerOf } from "@quorate/common";
 import { readableProgram } from "@quorate/common/drop-root.ts";
-import { waysOfCluster, whyNotBeside } from "@quorate/common/internal/upgrade-window.ts";
+import { waysOfCluster, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { nodesNamedIn, releasesOf, whyNotRunningPostgres } from "@quorate/proto/internal/peer-releases.ts";
+import { nodesNamedIn, releasesOf, whyNotRunningPostgres } from "@quorate/proto/peer-releases.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say, warn } from "../report.ts";
 import {

@@ -2,15 +2,10 @@
 
 import path from "node:path";
 import { messageOf, poll, refreshProgramCopy, runningRelease } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import {
-  compareReleases,
-  isTooOld,
-  waysOfCluster,
-  whyNotBeside,
-} from "@quorate/common/internal/upgrade-window.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { compareReleases, isTooOld, waysOfCluster, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import type { NodeId } from "@quorate/consensus";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type ClusterNode, type Deployment, programsOf, type Shard } from "../deployment/deployment.ts";

@@ -1,10 +1,6 @@
 /** A restored or branched cluster runs none of its original's workflows, so nothing else would free their tables. */
 import type { Ask } from "@quorate/backup/common-point.ts";
-import {
-  hasShadowsSql,
-  isShardedSql,
-  removeShadowsSql,
-} from "@quorate/sharding/internal/sharding-extension.ts";
+import { hasShadowsSql, isShardedSql, removeShadowsSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 
 const unfinished = "kind = 'alter' and state not in ('complete', 'cancelled')";

@@ -1,6 +1,6 @@
 /** quorate move and alter: tables get another key, place or type, while they are used (docs/moving.md). */
 
-import { addShadowsSql, isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import { addShadowsSql, isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 import { type PlanFile, readPlan } from "../advisor/plan-file.ts";
 import type { Shard } from "../deployment/deployment.ts";

@@ -1,7 +1,7 @@
 /** The workflows of a cluster, as its leader has them (sql/quorate_workflows/). */
 
 import { asCondition, conditionInOldError, withCondition } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Side, WorkflowState } from "@quorate/sharding/workflow.ts";
 import pg from "pg";

@@ -8,7 +8,7 @@ import path from "node:path";
 import { messageOf, poll } from "@quorate/common";
 import { type Job, runningJob } from "@quorate/config/jobs.ts";
 import { cohortIds } from "@quorate/consensus";
-import { rulesetOf } from "@quorate/lab/internal/fake-cluster.ts";
+import { rulesetOf } from "@quorate/lab/sidecars/fake-cluster.ts";
 import type { Test } from "tap";
 import type { Target } from "../../src/deployment/target.ts";
 import { orphanOf, readRequests } from "../../src/jobs/requests.ts";

@@ -1,6 +1,6 @@
 /** The added extensions of simulated nodes. The file of such a bundle is its manifest, as JSON. */
-import { type BundleManifest, bundleManifestSchema } from "@quorate/config/internal/bundle.ts";
-import { bundlesIn } from "@quorate/config/internal/bundle-list.ts";
+import { type BundleManifest, bundleManifestSchema } from "@quorate/config/bundle.ts";
+import { bundlesIn } from "@quorate/config/bundles/list.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { BundleContents, OperationHandlers } from "@quorate/proto/management.ts";
 import type { SimulatedNode } from "./simulated-node.ts";

@@ -9,7 +9,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { freePortRange } from "@quorate/common";
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import type { LocalShard } from "../../src/deployment/deployment.ts";
 import { withSession } from "../../src/nodes/cohort.ts";
 import { cohortNodeOf } from "../../src/nodes/member-goal.ts";

@@ -1,14 +1,14 @@
 /** A node in memory that also answers the operations which jobs use. It refuses and repeats as a sidecar does. */
 import { isDeepStrictEqual } from "node:util";
 import { runningRelease } from "@quorate/common";
+import { bundlesSetting } from "@quorate/config/bundles/list.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
-import { bundlesSetting } from "@quorate/config/internal/bundle-list.ts";
 import { type JobsView, runningJob } from "@quorate/config/jobs.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
-import { FakeNode } from "@quorate/lab/internal/fake-node.ts";
+import { FakeNode } from "@quorate/lab/sidecars/fake-node.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { changeJobs } from "@quorate/proto/internal/job-planner.ts";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
+import { changeJobs } from "@quorate/proto/tables/job-planner.ts";
 import type { ClusterNode } from "../../src/deployment/deployment.ts";
 import { preloadsOf } from "./simulated-bundles.ts";
 import type { Catalog } from "./simulated-catalog.ts";

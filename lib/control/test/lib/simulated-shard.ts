@@ -7,7 +7,7 @@ import { PassThrough } from "node:stream";
 import { createLogger, poll } from "@quorate/common";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { coordinatorId, defaultDetectorOptions } from "@quorate/consensus";
-import { FakeCluster } from "@quorate/lab/internal/fake-cluster.ts";
+import { FakeCluster } from "@quorate/lab/sidecars/fake-cluster.ts";
 import { Orchestrator } from "@quorate/orchestrator/orchestrator.ts";
 import { type SidecarHandlers, startSidecarServer } from "@quorate/proto";
 import { addManagement } from "@quorate/proto/management.ts";

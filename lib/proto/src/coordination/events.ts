@@ -3,7 +3,7 @@
  * the events.
  */
 import { formats, knowsFormat } from "@quorate/common";
-import { mergeByTime } from "@quorate/common/internal/wrong-clocks.ts";
+import { mergeByTime } from "@quorate/common/wrong-clocks.ts";
 import type { NodeId, Observation } from "@quorate/consensus";
 import type { SidecarClient } from "../index.ts";
 

@@ -1,5 +1,5 @@
 /** Asks one Postgres for its replication slots: a sidecar its own, and the command line a leader of any release. */
-import { type LocalServer, localQuery } from "@quorate/common/internal/local-sql.ts";
+import { type LocalServer, localQuery } from "@quorate/common/postgres/local-sql.ts";
 import type { SlotReport } from "@quorate/consensus";
 
 /**

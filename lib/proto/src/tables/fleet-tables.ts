@@ -2,7 +2,7 @@
 
 import { formats } from "@quorate/common";
 import { type Tenant, tenantSchema } from "@quorate/config/fleet-map.ts";
-import { quoteLiteral } from "@quorate/wire/internal/quote.ts";
+import { quoteLiteral } from "@quorate/wire/quote.ts";
 
 /** A reader that has missed more gets the whole map. */
 const changesKept = 10_000;

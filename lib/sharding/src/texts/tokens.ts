@@ -2,7 +2,7 @@
  * Where the parts of a statement begin and end. The text has passed PostgreSQL's parser, with
  * `standard_conforming_strings` on. The scanner of libpg-query isn't used: it fails on control characters in strings.
  */
-import { quoteIdentifier, quoteLiteral } from "@quorate/wire/internal/quote.ts";
+import { quoteIdentifier, quoteLiteral } from "@quorate/wire/quote.ts";
 
 /** A "word" is a keyword, a number or a name without quotes. A "sign" is any other single character. */
 export type Token = {

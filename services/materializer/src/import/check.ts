@@ -1,6 +1,6 @@
 /** Says beforehand what won't work. It changes nothing, on either side. */
 import { codeOf, messageOf } from "@quorate/common";
-import type { Finding, ImportNeeds, ImportReport, ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { Finding, ImportNeeds, ImportReport, ImportSpec } from "@quorate/config/import-spec.ts";
 import type pg from "pg";
 import type { Surroundings } from "../mover.ts";
 import { connect, scoped } from "../server.ts";

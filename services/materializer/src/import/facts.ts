@@ -1,8 +1,8 @@
 /** What the check of an import needs to know about the old server and about this cluster. It only reads. */
 
 import { messageOf } from "@quorate/common";
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
-import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
+import { isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";
 import { connect, type Server, scoped, withSession } from "../server.ts";
 import { applyingSql } from "../stream/plan.ts";

@@ -1,5 +1,5 @@
 /** How the findings of an import's check are made. Pure. */
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import { listed } from "./catalog.ts";
 
 export type Maybe = Finding | false;

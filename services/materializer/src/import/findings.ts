@@ -1,7 +1,7 @@
 /** What blocks an import, what one should know about it, and how each is fixed. Pure. */
 
 import { isDeepStrictEqual } from "node:util";
-import type { Finding, ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { Finding, ImportSpec } from "@quorate/config/import-spec.ts";
 import pg from "pg";
 import { listed } from "./catalog.ts";
 import type { Locale, OldFacts, OurFacts, Version } from "./facts.ts";

@@ -5,7 +5,7 @@ import {
   importLocks,
   meetingDatabase,
   processIdsIn,
-} from "@quorate/proto/internal/import-route.ts";
+} from "@quorate/proto/tables/import-route.ts";
 import pg from "pg";
 import type { SwitchOptions, Turn } from "../mover.ts";
 import { connect, withSession } from "../server.ts";

@@ -1,5 +1,5 @@
 /** What the user leaves on the old server. Sessions there carry the patterns in settings, which catalog.ts reads. */
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import pg from "pg";
 import {
   column,

@@ -1,6 +1,6 @@
 /** Imports a database from any PostgreSQL while it is used (docs/import.md). Our side's record says which side serves. */
 import { codeOf, messageOf } from "@quorate/common";
-import { importSpecSchema } from "@quorate/config/internal/import-spec.ts";
+import { importSpecSchema } from "@quorate/config/import-spec.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";

@@ -1,5 +1,5 @@
 /** The old server's settings that an import leaves behind, so that its check can name them. */
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import pg from "pg";
 import { readFileSettings, readOwnSettings } from "../own-settings.ts";
 import { about, type Maybe, warns } from "./finding.ts";

@@ -1,12 +1,12 @@
 /** What tells gateways to send the database's clients to the side that serves (gateway/README.md#imports). */
 
-import { tlsChecks } from "@quorate/common/internal/source-login.ts";
+import { tlsChecks } from "@quorate/common/postgres/source-login.ts";
 import {
   clockSecondsSql,
   importSettingSql,
   importSettings,
   type OldServer,
-} from "@quorate/proto/internal/import-route.ts";
+} from "@quorate/proto/tables/import-route.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import type { Turn } from "../mover.ts";

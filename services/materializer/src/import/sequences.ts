@@ -1,6 +1,6 @@
 /** Sequences are in no stream. They follow every second, and get their exact values in the pause and at the completion. */
 import { codeOf, sleep } from "@quorate/common";
-import { raiseSequences } from "@quorate/common/internal/raise-sequences.ts";
+import { raiseSequences } from "@quorate/common/postgres/raise-sequences.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import type { Turn } from "../mover.ts";

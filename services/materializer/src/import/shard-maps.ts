@@ -5,8 +5,8 @@ import {
   type MapVersion,
   mapVersionSql,
   saveMapSql,
-} from "@quorate/sharding/internal/shard-map-copy.ts";
-import { hasShadowsSql } from "@quorate/sharding/internal/sharding-extension.ts";
+} from "@quorate/sharding/sql/shard-map-copy.ts";
+import { hasShadowsSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";

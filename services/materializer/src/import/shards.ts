@@ -5,9 +5,9 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, messageOf, sleep } from "@quorate/common";
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
-import type { MapVersion } from "@quorate/sharding/internal/shard-map-copy.ts";
-import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
+import type { MapVersion } from "@quorate/sharding/sql/shard-map-copy.ts";
+import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import { otherSide, type Side } from "@quorate/sharding/workflow.ts";
 import { materializerErrors } from "../error-codes.ts";
 import type { Fence, Mover, Settled, Surroundings, SwitchOptions, Turn } from "../mover.ts";

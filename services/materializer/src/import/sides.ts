@@ -1,5 +1,5 @@
 /** The two sides of an import. Each has a schema of the import's own, with its gate and its ledger. */
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import type { Surroundings } from "../mover.ts";

@@ -1,5 +1,5 @@
 /** An import's findings, as a major upgrade says them. Pure. */
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 
 /** The upgrade itself looks for these, also before a switch. */
 const leftOut =

@@ -1,8 +1,9 @@
 /** What home says about a sharded database. */
-import { isShardedSql } from "@quorate/sharding/internal/sharding-extension.ts";
+
 import type { KeyType } from "@quorate/sharding/key-hash.ts";
 import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";
 import { keyTypesSql, rangesSql } from "@quorate/sharding/ranges.ts";
+import { isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import type pg from "pg";
 import type { TableName } from "../stream/plan.ts";
 import type { Place } from "./move.ts";

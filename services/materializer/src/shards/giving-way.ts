@@ -3,8 +3,9 @@
  * a rule that happens on all shards at once. But CREATE INDEX CONCURRENTLY commits on one shard after another, and may
  * have passed home before the move began.
  */
-import { canGiveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
+
 import type { ShardName } from "@quorate/sharding/map.ts";
+import { canGiveWaySql } from "@quorate/sharding/sql/sharding-extension.ts";
 import type { Serving } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";

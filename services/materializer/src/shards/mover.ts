@@ -1,13 +1,13 @@
 /** The mover for all that moves inside a database (docs/internals/decisions/0021-shadow-tables.md). */
 
 import { codeOf, sleep } from "@quorate/common";
+import type { ShardName } from "@quorate/sharding/map.ts";
 import {
   addShadowsSql,
   hasShadowsSql,
   removeShadowsSql,
   spareSnapshotsSql,
-} from "@quorate/sharding/internal/sharding-extension.ts";
-import type { ShardName } from "@quorate/sharding/map.ts";
+} from "@quorate/sharding/sql/sharding-extension.ts";
 import { otherSide, type Serving, type Side } from "@quorate/sharding/workflow.ts";
 import pg from "pg";
 import { materializerErrors } from "../error-codes.ts";

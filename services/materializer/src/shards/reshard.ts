@@ -1,6 +1,7 @@
 /** The workflow "reshard": all sharded tables of a database keep their keys, and the shards get other ranges (docs/resharding.md). */
-import { giveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
+
 import { chooseRanges, soleShard } from "@quorate/sharding/ranges.ts";
+import { giveWaySql } from "@quorate/sharding/sql/sharding-extension.ts";
 import { z } from "zod";
 import { materializerErrors } from "../error-codes.ts";
 import type { Mover, Surroundings } from "../mover.ts";

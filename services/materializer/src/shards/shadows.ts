@@ -1,6 +1,7 @@
 /** One shard's part of a move: the shadows of its tables, a ledger and publications. */
-import { giveWaySql } from "@quorate/sharding/internal/sharding-extension.ts";
+
 import type { ShardName } from "@quorate/sharding/map.ts";
+import { giveWaySql } from "@quorate/sharding/sql/sharding-extension.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { type Builder, whileBuilding } from "../building.ts";

@@ -3,7 +3,7 @@
  * is cut off, the shards' resolvers or the next turn finish it.
  */
 import { isDeepStrictEqual } from "node:util";
-import { barrierSql, markBarrierSql } from "@quorate/sharding/feed.ts";
+import { barrierSql, markBarrierSql } from "@quorate/sharding/feed/index.ts";
 import { parseName, stampSuffix } from "@quorate/sharding/resolve.ts";
 import type { Serving, Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";

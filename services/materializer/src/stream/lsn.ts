@@ -1,2 +1,2 @@
 /** Places in a source's log. */
-export { formatLsn, type Lsn, parseLsn } from "@quorate/sharding/feed.ts";
+export { formatLsn, type Lsn, parseLsn } from "@quorate/sharding/feed/index.ts";

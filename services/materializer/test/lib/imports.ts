@@ -1,5 +1,5 @@
 /** An old server and a leader of ours, and small imports between them, with the runner in this process. */
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import type pg from "pg";
 import { type Test, test } from "tap";
 import { importMover } from "../../src/import/mover.ts";

@@ -2,7 +2,7 @@
 import { readFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
-import type { ImportSpec } from "@quorate/config/internal/import-spec.ts";
+import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import { startPostgres, type TestPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import type { Server } from "../../src/server.ts";

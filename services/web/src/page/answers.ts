@@ -1,5 +1,5 @@
 /** Asks the server a question for as long as its view is open, and says how old and how complete the answer is. */
-import type { Coverage } from "@quorate/control/internal/live-types.ts";
+import type { Coverage } from "@quorate/control/insight/live-types.ts";
 import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { ApiError, type Client } from "../client.ts";

@@ -1,5 +1,5 @@
 /** What needs attention: the findings of `quorate doctor`, each with the way to the view that shows more. */
-import type { Gap } from "@quorate/control/internal/live-types.ts";
+import type { Gap } from "@quorate/control/insight/live-types.ts";
 import type { Entry } from "../findings.ts";
 import { type Asked, answered } from "./answers.ts";
 import { el, link, panel, prose, visible } from "./parts.ts";

@@ -1,5 +1,5 @@
 /** The graph of one figure over time. All graphs of the history share their time axis, their marks and their cursor. */
-import type { FigureHistory, Mark, Series } from "@quorate/control/internal/history-types.ts";
+import type { FigureHistory, Mark, Series } from "@quorate/control/insight/history-types.ts";
 import { h } from "preact";
 import { bytes, duration, el, number } from "./parts.ts";
 

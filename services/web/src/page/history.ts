@@ -5,7 +5,7 @@ import type {
   Mark,
   History as Past,
   UsageChange,
-} from "@quorate/control/internal/history-types.ts";
+} from "@quorate/control/insight/history-types.ts";
 import { h } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { answered, incomplete, useAnswer, type ViewProps } from "./answers.ts";

@@ -1,5 +1,5 @@
 /** Who blocks whom. Each tree begins with the session that everybody below it waits for. */
-import type { Lock, LockNode, LockTree } from "@quorate/control/internal/live-types.ts";
+import type { Lock, LockNode, LockTree } from "@quorate/control/insight/live-types.ts";
 import { h } from "preact";
 import { answered, nothing, useAnswer, type ViewProps } from "./answers.ts";
 import { counted, el, panel, sentence, span } from "./parts.ts";

@@ -1,5 +1,5 @@
 /** The costliest queries, those that have become slower, and the heaviest tenants. */
-import type { QueryInfo, QueryOrder, TenantInfo } from "@quorate/control/internal/queries-types.ts";
+import type { QueryInfo, QueryOrder, TenantInfo } from "@quorate/control/insight/queries-types.ts";
 import { useState } from "preact/hooks";
 import type { periodsMs } from "../insight.ts";
 import { answered, nothing, useAnswer, type ViewProps } from "./answers.ts";

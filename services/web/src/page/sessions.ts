@@ -1,5 +1,5 @@
 /** Who is connected: how full the servers are, the connections of each client, and the single sessions. */
-import type { ClientGroup, Session, SessionsResult } from "@quorate/control/internal/live-types.ts";
+import type { ClientGroup, Session, SessionsResult } from "@quorate/control/insight/live-types.ts";
 import { h } from "preact";
 import { useState } from "preact/hooks";
 import { answered, nothing, useAnswer, type ViewProps } from "./answers.ts";

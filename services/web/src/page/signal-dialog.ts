@@ -1,5 +1,5 @@
 /** Cancels a query or ends a session, after showing whose it is. The list behind the dialog may move meanwhile. */
-import type { Session } from "@quorate/control/internal/live-types.ts";
+import type { Session } from "@quorate/control/insight/live-types.ts";
 import { h } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ApiError, type Client } from "../client.ts";

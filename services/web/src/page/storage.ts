@@ -7,7 +7,7 @@ import type {
   TableOrder,
   TablesResult,
   VacuumHolder,
-} from "@quorate/control/internal/live-types.ts";
+} from "@quorate/control/insight/live-types.ts";
 import { h } from "preact";
 import { useState } from "preact/hooks";
 import { answered, nothing, useAnswer, type ViewProps } from "./answers.ts";

@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from "node:timers/promises";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
-import { handOutBlocks } from "@quorate/lab/internal/blocks.ts";
+import { handOutBlocks } from "@quorate/lab/servers/blocks.ts";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
 import { type Database, databaseOn, type Way, withGatewayTo, withTarget } from "../context.ts";
 import { withRecorder } from "./recorder.ts";

@@ -5,7 +5,7 @@
 import { once } from "node:events";
 import { appendFileSync } from "node:fs";
 import net from "node:net";
-import { relay } from "@quorate/lab/internal/relay.ts";
+import { relay } from "@quorate/lab/servers/relay.ts";
 import { be, fe } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
 import { readError } from "@quorate/wire/errors.ts";

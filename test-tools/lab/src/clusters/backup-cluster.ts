@@ -4,22 +4,22 @@ import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
+import { waitForArchiver } from "@quorate/backup/archiver-wait.ts";
 import {
   type BackupPicture,
   type BackupReport,
   formatBackupPicture,
   readReport,
 } from "@quorate/backup/backup-report.ts";
-import { waitForArchiver } from "@quorate/backup/internal/archiver-wait.ts";
 import { freePortRange, guardedGet, poll, SecretFile } from "@quorate/common";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
-import { accessOf } from "@quorate/control/internal/deployment.ts";
 import { openDirToPostgres, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
+import { accessOf } from "@quorate/control/providers/local/released-deployment.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";
-import type { AuditEvent } from "@quorate/proto/internal/events.ts";
+import type { AuditEvent } from "@quorate/proto/coordination/events.ts";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";
 import { withClient } from "../checkers/contents.ts";

@@ -19,9 +19,13 @@ import {
   sendSignal,
 } from "@quorate/common";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
-import { type ClusterNode, findNode, type LocalShard } from "@quorate/control/internal/deployment.ts";
 import { appUrl, openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
+import {
+  type ClusterNode,
+  findNode,
+  type LocalShard,
+} from "@quorate/control/providers/local/released-deployment.ts";
 import {
   type ClusterPicture,
   formatPicture,

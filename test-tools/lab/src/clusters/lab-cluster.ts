@@ -34,7 +34,6 @@ import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { defaultPort, portsFrom } from "@quorate/control/deployment/places.ts";
-import { accessOf, findNode, type LocalShard } from "@quorate/control/internal/deployment.ts";
 import { bringUp } from "@quorate/control/nodes/bring-up.ts";
 import { certsInit } from "@quorate/control/providers/local/certs.ts";
 import {
@@ -48,6 +47,7 @@ import {
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
+import { accessOf, findNode, type LocalShard } from "@quorate/control/providers/local/released-deployment.ts";
 import { type ClusterPicture, formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";
 import { followPicture } from "@quorate/control/status/watch.ts";
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";

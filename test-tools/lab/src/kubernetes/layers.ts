@@ -4,10 +4,10 @@ import { createReadStream, existsSync, globSync, readFileSync } from "node:fs";
 import { mkdtemp, rm, stat, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { pipeline } from "node:stream/promises";
-import { systemTarget } from "@quorate/config/internal/apt.ts";
-import { makeCacheDirectory, withLock } from "@quorate/config/internal/cache.ts";
-import { pinnedReleases } from "@quorate/config/internal/postgres-release.ts";
-import { terminalProgress } from "@quorate/config/internal/progress.ts";
+import { systemTarget } from "@quorate/config/programs/apt.ts";
+import { makeCacheDirectory, withLock } from "@quorate/config/programs/cache.ts";
+import { pinnedReleases } from "@quorate/config/programs/postgres/release.ts";
+import { terminalProgress } from "@quorate/config/programs/progress.ts";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import {
   addDependencies,

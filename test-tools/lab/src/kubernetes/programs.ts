@@ -2,7 +2,7 @@
 import { existsSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
-import { cacheRoot, withLock } from "@quorate/config/internal/cache.ts";
+import { cacheRoot, withLock } from "@quorate/config/programs/cache.ts";
 
 const version = "1.34.3";
 

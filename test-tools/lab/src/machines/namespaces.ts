@@ -7,7 +7,7 @@ import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:f
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { descendants, run, sendSignal } from "@quorate/common";
-import { cacheRoot } from "@quorate/config/internal/cache.ts";
+import { cacheRoot } from "@quorate/config/programs/cache.ts";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { repoRoot } from "../../../../scripts/lib/repo.ts";
 import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";

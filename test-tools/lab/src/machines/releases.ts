@@ -2,7 +2,7 @@
 import { existsSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
 import { messageOf, run } from "@quorate/common";
-import { cacheRoot, makeCacheDirectory, withLock } from "@quorate/config/internal/cache.ts";
+import { cacheRoot, makeCacheDirectory, withLock } from "@quorate/config/programs/cache.ts";
 import { Command } from "commander";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { hostLimits } from "../../../../scripts/lib/host-limits.ts";

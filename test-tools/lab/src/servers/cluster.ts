@@ -16,7 +16,7 @@ import {
   sendSignal,
   waitForExit,
 } from "@quorate/common";
-import type { Variant } from "@quorate/config/internal/postgres-plan.ts";
+import type { Variant } from "@quorate/config/programs/postgres/plan.ts";
 import pg from "pg";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { makeDataDirectory } from "../../../../scripts/lib/postgres/new-data.ts";

@@ -17,7 +17,7 @@ import { stripTypeScriptTypes } from "node:module";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { freePorts, makePostgresTempDirectory, poll, postgresUser } from "@quorate/common";
-import { makeCacheDirectory } from "@quorate/config/internal/cache.ts";
+import { makeCacheDirectory } from "@quorate/config/programs/cache.ts";
 import { connectSidecar, type NodeStatus, type SidecarClient, type WatchEnd } from "@quorate/proto";
 import { postmasterPid } from "@quorate/sidecar/postgres-process.ts";
 import type { Test } from "tap";

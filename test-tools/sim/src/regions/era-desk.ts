@@ -18,7 +18,7 @@ import {
   term,
   withLife,
 } from "@quorate/consensus";
-import { type FencedLog, whyNotNewest } from "@quorate/consensus/internal/era-witnesses.ts";
+import { type FencedLog, whyNotNewest } from "@quorate/consensus/era-witnesses.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { type LogRecord, lastLsn, lastTerm } from "../log.ts";
 import type { Machine } from "../node-host.ts";

@@ -9,7 +9,7 @@ import {
   positionOf,
   type Saved,
   type ShardLog,
-} from "@quorate/sharding/feed.ts";
+} from "@quorate/sharding/feed/index.ts";
 import { type FeedShard, markPrefix, type RowChange, type Sent, type TableName } from "./feed-shard.ts";
 import type { Feed, Rows, Steps, World } from "./feed-world.ts";
 

@@ -1,6 +1,6 @@
 /** A change feed and a table synchronization, while gateways die, leaders change, rows move, and shards come and go (F1 to F3). */
 import { Random } from "@quorate/lab/random.ts";
-import { BrokenFeed, type Lsn } from "@quorate/sharding/feed.ts";
+import { BrokenFeed, type Lsn } from "@quorate/sharding/feed/index.ts";
 import { apply, Connection, type Consumer, type Delivered, Violation } from "./feed-reader.ts";
 import type { FeedBug } from "./feed-shard.ts";
 import { type Feed, type Rows, type Steps, until, World } from "./feed-world.ts";

@@ -1,5 +1,5 @@
 /** A shard's log, and what its WAL sender makes of it: the messages of pgoutput, with rows as JSON. */
-import { type Lsn, type Mark, pgoutput } from "@quorate/sharding/feed.ts";
+import { type Lsn, type Mark, pgoutput } from "@quorate/sharding/feed/index.ts";
 
 export const feedBugs = [
   "a switch is no barrier",

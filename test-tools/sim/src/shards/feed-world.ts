@@ -1,6 +1,6 @@
 /** All that writes to the shards of a simulated feed. Each `yield` lets others run. */
 import type { Random } from "@quorate/lab/random.ts";
-import { firstCheckpoint, type Layout, positionOf, type Saved } from "@quorate/sharding/feed.ts";
+import { firstCheckpoint, type Layout, positionOf, type Saved } from "@quorate/sharding/feed/index.ts";
 import { type FeedBug, FeedShard, type TableName, type Transaction, tableNames } from "./feed-shard.ts";
 
 export type Steps<Result = void> = Generator<void, Result>;

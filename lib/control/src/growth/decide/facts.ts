@@ -1,8 +1,8 @@
 /** What automatic growth knows at one moment, and what it can decide to do. */
-import type { GrowthMemory, GrowthReport } from "@quorate/config/internal/growth.ts";
-import type { Weights } from "@quorate/sharding/internal/weights.ts";
+import type { GrowthMemory, GrowthReport } from "@quorate/config/growth.ts";
 import type { KeyRange } from "@quorate/sharding/map.ts";
 import type { Reshard } from "@quorate/sharding/ranges.ts";
+import type { Weights } from "@quorate/sharding/weights.ts";
 import type { WorkflowState } from "@quorate/sharding/workflow.ts";
 
 /** Names of workflows are unique, so there is never more than one automatic step. */

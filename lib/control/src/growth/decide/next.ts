@@ -1,6 +1,6 @@
 /** The decision of automatic growth. It is pure, and lib/control/testdata/growth/ has its scenarios. */
 import { formatDuration } from "@quorate/common";
-import type { GrowthMemory, GrowthReport, GrowthSettings } from "@quorate/config/internal/growth.ts";
+import type { GrowthMemory, GrowthReport, GrowthSettings } from "@quorate/config/growth.ts";
 import {
   type Action,
   awaitsOrder,

@@ -1,8 +1,8 @@
 /** How far a shard exceeds its limits, which of its keys should leave, and where they can go. It is pure. */
 import { formatBytes } from "@quorate/common";
-import type { GrowthSettings } from "@quorate/config/internal/growth.ts";
-import { byHash, cutsByWeight, heaviestKey, sumOf } from "@quorate/sharding/internal/weights.ts";
+import type { GrowthSettings } from "@quorate/config/growth.ts";
 import { percent, type Reshard, spanOf, wholeSpanOf } from "@quorate/sharding/ranges.ts";
+import { byHash, cutsByWeight, heaviestKey, sumOf } from "@quorate/sharding/weights.ts";
 import type { Measure, Part, ShardFacts } from "./facts.ts";
 
 /** A key with more of a shard's weight gets a shard of its own. */

@@ -1,8 +1,8 @@
 /** The backups of a local cluster, as its files name them. A file lists the restore points that commands have made. */
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
+import { listBackups } from "@quorate/backup/archive-histories.ts";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
-import { listBackups } from "@quorate/backup/internal/archive-histories.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { formats, parseCheckedJson, poll, stamped, takePidFile } from "@quorate/common";
 import { remoteRepository } from "@quorate/config/backup-config.ts";

@@ -32,7 +32,7 @@ import {
   writeDurable,
 } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { sayRotated } from "../../access/rotation-advice.ts";
 import type { LocalShard } from "../../deployment/deployment.ts";
 import { say } from "../../report.ts";

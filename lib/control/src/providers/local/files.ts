@@ -14,11 +14,11 @@ import {
   readToEdit,
   writeAsOwnerOf,
 } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/internal/local-sql.ts";
+import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { type ClusterFile, loadClusterFile } from "@quorate/config/cluster-file.ts";
-import type { OrchestratorConfigInput } from "@quorate/config/internal/orchestrator-config.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
+import type { OrchestratorConfigInput } from "@quorate/config/orchestrator-config.ts";
 import { useClientAccess } from "@quorate/proto";
 import { accessOf, type ClusterNode, findNode, type LocalShard } from "../../deployment/deployment.ts";
 import { cliErrors } from "../../error-codes.ts";

@@ -1,6 +1,6 @@
 /** Pure: the options of `quorate up --shards` become one cluster.json for each shard. */
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { isNumbered } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";
 import { defaultBasePort, nodeCountOf, planCluster, shardStride, type UpOptions } from "./plan.ts";

@@ -1,7 +1,7 @@
 /** Pure: the options of `quorate up` become the contents of cluster.json and of each sidecar.json. */
 
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { maxShards } from "@quorate/config/topology.ts";
 import { nodeId } from "@quorate/consensus/types.ts";

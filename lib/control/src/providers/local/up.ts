@@ -14,11 +14,11 @@ import {
 } from "@quorate/common";
 import { type BackupConfigInput, backupConfigSchema, withFiles } from "@quorate/config/backup-config.ts";
 import { repositoryName } from "@quorate/config/cluster-backup.ts";
-import { rulesetFor } from "@quorate/config/internal/policy-text.ts";
 import { checkLocale } from "@quorate/config/locale.ts";
 import { type Secrets, writeSecrets } from "@quorate/config/machine-files.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";
 import { checkNodeFormats } from "@quorate/config/node-formats.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { ignoredLimits } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { budgetIn } from "@quorate/config/sizing.ts";

@@ -3,7 +3,7 @@ import { hash } from "node:crypto";
 import { mkdirSync } from "node:fs";
 import path from "node:path";
 import { hostPort, writeDurable } from "@quorate/common";
-import { orchestratorErrors } from "@quorate/config/internal/orchestrator-error-codes.ts";
+import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { clientAddresses, type Shard } from "../../deployment/deployment.ts";
 import { anyNode, grpcAddress } from "../../deployment/observe.ts";

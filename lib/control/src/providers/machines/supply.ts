@@ -3,7 +3,7 @@
  * leader brings new nodes into the cohort.
  */
 import { codeOf } from "@quorate/common";
-import { parsePolicy } from "@quorate/config/internal/policy-text.ts";
+import { parsePolicy } from "@quorate/config/policy-text.ts";
 import { builtInPolicies } from "@quorate/consensus";
 import { manage } from "@quorate/proto/management.ts";
 import type { ClusterNode, Shard } from "../../deployment/deployment.ts";

@@ -1,6 +1,6 @@
 /** The checks before a major upgrade, and the start of the new cluster. */
 import { randomBytes } from "node:crypto";
-import { type ListedBundle, withBundles } from "@quorate/config/internal/bundle-list.ts";
+import { type ListedBundle, withBundles } from "@quorate/config/bundles/list.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { type Deployment, findNode, type Shard } from "../../deployment/deployment.ts";

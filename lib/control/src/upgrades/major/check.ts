@@ -1,8 +1,8 @@
 /** Before an upgrade to another major version: every node must have its programs, and the extensions that are in use. */
 
 import path from "node:path";
-import { bundlesIn } from "@quorate/config/internal/bundle-list.ts";
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import { bundlesIn } from "@quorate/config/bundles/list.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import { compareSqlVersions, ownExtensions } from "@quorate/config/sql-versions.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { type Deployment, programsOf } from "../../deployment/deployment.ts";

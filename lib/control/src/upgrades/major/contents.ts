@@ -1,8 +1,8 @@
 /** What the new cluster gets: the roles and settings as they are, and one import for each database. */
 import { createHash } from "node:crypto";
-import { type ImportSpec, importSpecSchema } from "@quorate/config/internal/import-spec.ts";
+import { type ImportSpec, importSpecSchema } from "@quorate/config/import-spec.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
-import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
+import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import type { ClusterNode, Shard } from "../../deployment/deployment.ts";
 import { askLeader as askSidecar, leaderNode } from "../../deployment/observe.ts";

@@ -1,8 +1,8 @@
 /** quorate cluster upgrade --major N --in-place (docs/upgrade-in-place.md) */
 
 import { messageOf, poll } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/internal/local-sql.ts";
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import { cohortIds } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";

@@ -1,5 +1,5 @@
 /** The shards of a major upgrade. They change their version together. */
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import type { Deployment, Shard } from "../../deployment/deployment.ts";
 import { joinedShards } from "../../deployment/shard-set.ts";
 import { cliErrors } from "../../error-codes.ts";

@@ -1,8 +1,8 @@
 /** What a copy through the Materializer would lose, or can't do. It only reads the old cluster. */
-import type { Finding } from "@quorate/config/internal/import-spec.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import type { TwinPlan } from "@quorate/config/twin.ts";
-import { ownSlotsPattern } from "@quorate/sharding/feed.ts";
-import { mapObstaclesSql } from "@quorate/sharding/internal/shard-map-copy.ts";
+import { ownSlotsPattern } from "@quorate/sharding/feed/index.ts";
+import { mapObstaclesSql } from "@quorate/sharding/sql/shard-map-copy.ts";
 import type { Shard } from "../../deployment/deployment.ts";
 import { allWorkflows, askHome, askLeader, hasEnded } from "../../workflows/records.ts";
 import { labelOf, shardedNames } from "./members.ts";

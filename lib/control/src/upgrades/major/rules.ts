@@ -1,7 +1,7 @@
 /** The rules of the new cluster: those of the old one, for the nodes where they are now. */
 import { formatRuleset, memberOf, planRulesetChange, type Ruleset } from "@quorate/consensus";
-import { addressProperties } from "@quorate/proto/internal/addresses.ts";
-import type { CohortSession } from "@quorate/proto/internal/cohort-session.ts";
+import { addressProperties } from "@quorate/proto/coordination/addresses.ts";
+import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { findNode, type Shard } from "../../deployment/deployment.ts";
 import { leaderAmong } from "../../nodes/bring-up-step.ts";
 import { withSession } from "../../nodes/cohort.ts";

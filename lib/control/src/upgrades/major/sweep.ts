@@ -1,11 +1,7 @@
 /** A cancelled upgrade leaves the old cluster as it was. That doesn't need the new one, which may be lost. */
-import { raiseSequences } from "@quorate/common/internal/raise-sequences.ts";
-import {
-  beginServingSql,
-  type MapVersion,
-  mapVersionSql,
-} from "@quorate/sharding/internal/shard-map-copy.ts";
-import { asPlainOption } from "@quorate/sharding/internal/sharding-extension.ts";
+import { raiseSequences } from "@quorate/common/postgres/raise-sequences.ts";
+import { beginServingSql, type MapVersion, mapVersionSql } from "@quorate/sharding/sql/shard-map-copy.ts";
+import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import type pg from "pg";
 import type { Shard } from "../../deployment/deployment.ts";
 import { say } from "../../report.ts";

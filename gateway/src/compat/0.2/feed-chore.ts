@@ -1,2 +1,0 @@
-/** The names that release 0.2 exported from feed/chore.ts. */
-export { BackgroundTask as Chore } from "../../feed/background-task.ts";

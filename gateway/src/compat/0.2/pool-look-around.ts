@@ -1,2 +1,0 @@
-/** The names that release 0.2 exported from pool/look-around.ts. */
-export { type DatabaseTraits as Surroundings, lookAround } from "../../backend/look-around.ts";
