@@ -4,10 +4,9 @@ root=/opt/quorate
 
 # The first release's image ran a sidecar, by default with the node in the root of its volume.
 first="${QUORATE_DIR:+${QUORATE_DIR%/*}/sidecar.json}"
-case "$*" in
-  "--config "*) set -- sidecar "$@" ;;
-  "node run") if [ -e "$first" ] && [ ! -e "$QUORATE_DIR/sidecar.json" ]; then set -- sidecar --config "$first"; fi ;;
-esac
+if [ "$*" = "node run" ] && [ -e "$first" ] && [ ! -e "$QUORATE_DIR/sidecar.json" ]; then
+  set -- sidecar --config "$first"
+fi
 
 # The same programs as in cli/bin/quorate.js.
 case "${1:-}" in

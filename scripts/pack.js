@@ -16,7 +16,6 @@ import {
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
-import { keepFormerPaths, keepFormerPathsInClone, protoFile } from "./lib/former-paths.js";
 import { hideSources, showSources } from "./lib/hidden-sources.js";
 import { giveUp, isClone, nodePackage, pinnedNode, root } from "./lib/installation.js";
 
@@ -89,8 +88,9 @@ function clean() {
 }
 
 async function prepareFiles() {
-  keepFormerPaths(root, [protoFile]);
-  (await import("./lib/dist.js")).makeDist(root);
+  const { addProtoFile, makeDist } = await import("./lib/dist.js");
+  addProtoFile(root);
+  makeDist(root);
   if (!isClone) {
     return;
   }
@@ -113,7 +113,7 @@ async function main(option) {
   if (option === "--from-git") {
     const isSecondNpm = process.env._PACOTE_NO_PREPARE_ !== undefined;
     if (isSecondNpm || !path.basename(root).startsWith("git-clone")) {
-      return keepFormerPathsInClone(root);
+      return;
     }
     const place = repairGlobalPlace(manifest);
     if (place !== undefined && existsSync(nodeIn(place))) {

@@ -3,8 +3,7 @@ import * as fs from "node:fs";
 import path from "node:path";
 import { messageOf, readJsonFile, run } from "@quorate/common";
 import { Command } from "commander";
-import { makeDist } from "./lib/dist.js";
-import { keepFormerPaths, protoFile } from "./lib/former-paths.js";
+import { addProtoFile, makeDist } from "./lib/dist.js";
 import { hideSources } from "./lib/hidden-sources.js";
 import { reduceToClient } from "./lib/npm/client.ts";
 import { addDeclarations } from "./lib/npm/declarations.ts";
@@ -57,12 +56,10 @@ function copyFiles({ files }: Manifest, work: string): void {
 
 /** Without what only a clone needs. In particular npm has no script to run when it installs the package. */
 function publishedManifest(manifest: Manifest): Manifest {
-  const { devDependencies = {}, workspaces: _, private: __, allowScripts: ___, ...rest } = manifest;
+  const { devDependencies: _, workspaces: __, private: ___, allowScripts: ____, ...rest } = manifest;
   return {
     ...rest,
     scripts: only(rest.scripts, (name) => name === "start"),
-    // The declarations name the types of pg, which has none of its own.
-    dependencies: { ...only(devDependencies, (name) => name === "@types/pg"), ...rest.dependencies },
   };
 }
 
@@ -74,9 +71,9 @@ function clientManifest(full: Manifest, imported: ReadonlySet<string>): Manifest
     description:
       "The command line and libraries of Quorate, for managing clusters that run on other machines",
     engines: { node: ">=26" },
-    files: ["dist", "docs", "CHANGELOG.md", "cli/bin", "proto", "scripts/lib/{installation,former-paths}.js"],
+    files: ["dist", "docs", "CHANGELOG.md", "cli/bin", "proto", "scripts/lib/installation.js"],
     scripts: {},
-    dependencies: only(full.dependencies, (name) => imported.has(name.replace("@types/", ""))),
+    dependencies: only(full.dependencies, (name) => imported.has(name)),
     optionalDependencies: only(full.optionalDependencies, (name) => imported.has(name)),
   };
 }
@@ -103,7 +100,7 @@ export async function packageNpm(options: NpmOptions): Promise<NpmPackages> {
   try {
     copyFiles(manifest, work);
     writeJson(path.join(work, "package.json"), manifest);
-    keepFormerPaths(work, [protoFile]);
+    addProtoFile(work);
     makeDist(work);
     addDeclarations(work);
     hideSources(work);

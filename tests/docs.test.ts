@@ -10,7 +10,7 @@ import type { Command } from "commander";
 import { test } from "tap";
 import { z } from "zod";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { placesNamedByReleases, placesNamedIn } from "./lib/named-pages.ts";
+import { placesNamedIn } from "./lib/named-pages.ts";
 import { commandsOf, startPages } from "./lib/pages.ts";
 import { linesNotPrinted, stepsOf } from "./lib/transcript.ts";
 import { withCapabilities } from "./references/capabilities.ts";
@@ -62,13 +62,12 @@ test("links lead to a file, and to a heading in it", async (t) => {
   t.same(brokenLinks("docs/x.md", bad), ["#two", "nowhere.md", "../README.md#nothing"], "control");
 });
 
-test("the pages and headings that messages, alerts and comments name exist, also those of earlier releases", async (t) => {
+test("the pages and headings that messages, alerts and comments name exist", async (t) => {
   const isMissing = (place: string): boolean => {
     const [page = "", heading] = place.split("#");
     const exists = existsSync(path.join(repoRoot, page));
     return !exists || (heading !== undefined && !anchorsOf(read(page)).includes(anchorOf(heading)));
   };
-  t.same(placesNamedByReleases.filter(isMissing), []);
   // Released SQL can't be edited, and so neither can the comments in a function that it has.
   const lines = execFileSync(
     "git",

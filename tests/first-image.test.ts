@@ -1,4 +1,4 @@
-/** The image's scripts take the volume and the arguments of the first release's image. */
+/** The image's scripts take the volume of the first release's image. */
 import { once } from "node:events";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -24,10 +24,6 @@ test("the entry point", async (t) => {
     return (await run("sh", ["-c", script, "quorate", ...args], { cwd: root, env })).stdout.trim();
   };
   t.match(await started("old", "node", "run"), /sidecar\/src\/main\.\w+ --config old\/sidecar\.json$/);
-  t.match(
-    await started("new", "--config", "/etc/n1.json"),
-    /sidecar\/src\/main\.\w+ --config \/etc\/n1\.json$/,
-  );
   for (const volume of ["new", "both", undefined]) {
     t.match(await started(volume, "node", "run"), /cli\/src\/main\.\w+ node run$/, `control: ${volume}`);
   }

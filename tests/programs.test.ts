@@ -16,7 +16,7 @@ test("each program explains itself", async (t) => {
     ...fromScripts,
     ...programSuites.map(({ program }) => program),
     ...[...read("bench/main.ts").matchAll(/^ {2}\["([a-z-]+)",/gm)].map(([, name]) => `bench/${name}.ts`),
-    ...filesLike(["scripts/*.{ts,js}", "{!(node_modules|build),orchestrator/cli}/bin/*.js"]),
+    ...filesLike(["scripts/*.{ts,js}", "!(node_modules|build)/bin/*.js"]),
   ]);
   for (const program of programs) {
     const { stdout } = await run(process.execPath, [path.join(repoRoot, program), "--help"], {

@@ -114,13 +114,7 @@ test("a package imports what ARCHITECTURE.md lets it use", async (t) => {
     "each room with sources is in the table",
   );
   // This file's controls break the rules.
-  const others = sources.filter(
-    (file) =>
-      file !== "tests/rooms.test.ts" &&
-      !file.startsWith("orchestrator/cli/") &&
-      !file.startsWith("orchestrator/bin/") &&
-      !/^cli\/src\/(web|fleet)\//.test(file),
-  );
+  const others = sources.filter((file) => file !== "tests/rooms.test.ts");
   const files = new Map(others.map((file) => [file, read(file)]));
   t.same(violations(files, rows), {});
 });

@@ -360,10 +360,6 @@ function addRestore(program: Command): void {
       "restore up to this restore point, which pg_create_restore_point() has created",
     )
     .option("--backup-set <label>", "start from this backup instead of the newest suitable one")
-    .addOption(new Option("--set <label>", "an older name of --backup-set").conflicts("backupSet").hideHelp())
-    .hook("preAction", (restore) => {
-      restore.setOptionValue("backupSet", restore.opts()["backupSet"] ?? restore.opts()["set"]);
-    })
     .option(
       "--timeline <number>",
       "follow the WAL history that contains this timeline, if a recovery has left several histories",

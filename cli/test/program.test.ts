@@ -104,23 +104,20 @@ t.test("what the examples show exists", (t) => {
   t.end();
 });
 
-t.test("a renamed option has both names, and the help shows only the new one", (t) => {
+t.test("an option fills the operation's field, also if that has another name", (t) => {
   const cases = [
-    ["workflow switch", "--max-pause", "--most-pause", "3s", { mostPause: 3_000 }],
-    ["workflow reverse", "--max-pause", "--most-pause", "3s", { mostPause: 3_000 }],
-    ["cluster upgrade", "--max-pause", "--most-pause", "3s", { mostPause: 3_000 }],
-    ["move orders", "--skip-check", "--despite", "f g", { despite: ["f", "g"] }],
-    ["reshard balance", "--skip-check", "--despite", "f g", { despite: ["f", "g"] }],
+    ["workflow switch", "--max-pause", "3s", { mostPause: 3_000 }],
+    ["workflow reverse", "--max-pause", "3s", { mostPause: 3_000 }],
+    ["cluster upgrade", "--max-pause", "3s", { mostPause: 3_000 }],
+    ["move orders", "--skip-check", "f g", { despite: ["f", "g"] }],
+    ["reshard balance", "--skip-check", "f g", { despite: ["f", "g"] }],
   ] as const;
-  for (const [line, name, oldName, values, expected] of cases) {
-    for (const flag of [name, oldName]) {
-      const root = buildProgram(() => undefined);
-      const command = verbsOf(root).verbs.find(({ words }) => line.startsWith(words))?.command ?? root;
-      command.action(() => undefined);
-      root.parse(`${line} ${flag} ${values}`.split(" "), { from: "user" });
-      t.has(command.opts(), expected, `${line} ${flag}`);
-      t.equal(helpOf(command).includes(flag), flag === name, "in the help");
-    }
+  for (const [line, flag, values, expected] of cases) {
+    const root = buildProgram(() => undefined);
+    const command = verbsOf(root).verbs.find(({ words }) => line.startsWith(words))?.command ?? root;
+    command.action(() => undefined);
+    root.parse(`${line} ${flag} ${values}`.split(" "), { from: "user" });
+    t.has(command.opts(), expected, `${line} ${flag}`);
   }
   t.end();
 });

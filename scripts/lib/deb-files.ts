@@ -4,7 +4,6 @@ import { cp, mkdir, readFile, symlink, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { contentsOf, isNeededToRun } from "./deb.ts";
-import { keepFormerPaths, protoFile, rememberedPrograms } from "./former-paths.js";
 import { repoRoot } from "./repo.ts";
 
 /** From the clone, to the package, mode. */
@@ -35,12 +34,6 @@ export function copy(
   return cp(from, to, { recursive: true, verbatimSymlinks: true, filter });
 }
 
-/**
- * What belongs to no workspace's sources: the launcher of releases 0.1 and 0.2, and the scripts' library, which the
- * launchers import.
- */
-const otherFiles = ["orchestrator/cli/bin/quorate.js", "scripts/lib"];
-
 export async function addSources(root: string, version: string): Promise<void> {
   const { workspaces } = contentsOf(await readJson("package-lock.json"));
   for (const { directory, link } of workspaces) {
@@ -48,10 +41,8 @@ export async function addSources(root: string, version: string): Promise<void> {
     await mkdir(path.join(root, path.dirname(link)), { recursive: true });
     await symlink(path.relative(path.dirname(link), directory), path.join(root, link));
   }
-  for (const file of otherFiles) {
-    await copy(path.join(repoRoot, file), path.join(root, file));
-  }
-  keepFormerPaths(root, [...rememberedPrograms, protoFile]);
+  // It belongs to no workspace, but the launcher imports it.
+  await copy(path.join(repoRoot, "scripts/lib"), path.join(root, "scripts/lib"));
   const { name, description, license, type } = await readJson("package.json");
   const manifest = { name, version, description, license, type };
   await writeFile(path.join(root, "package.json"), `${JSON.stringify(manifest, null, 2)}\n`);

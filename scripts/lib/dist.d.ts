@@ -12,3 +12,4 @@ export function readSources(root: string): Sources;
 export function asJavaScript(file: string): string;
 export function relative(from: string, to: string): string;
 export function makeDist(root: string): void;
+export function addProtoFile(root: string): void;

@@ -2,7 +2,6 @@
 import * as fs from "node:fs";
 import { stripTypeScriptTypes } from "node:module";
 import path from "node:path";
-import { keepFormerPaths } from "./former-paths.js";
 
 const readJson = (file) => JSON.parse(fs.readFileSync(file, "utf8"));
 export const asJavaScript = (file) => file.replace(/\.ts$/, ".js");
@@ -62,6 +61,11 @@ export function readSources(root) {
   return { files, published, translate: (file, text) => translate(file, text, files, exported) };
 }
 
+/** Users compile their own gRPC clients from this copy. */
+export function addProtoFile(root) {
+  fs.cpSync(path.join(root, "lib/proto/quorate.proto"), path.join(root, "proto/quorate.proto"));
+}
+
 /** It appears whole or not at all. */
 export function makeDist(root) {
   const { files: sources, translate } = readSources(root);
@@ -87,8 +91,6 @@ export function makeDist(root) {
       const file = `exports/${name}.js`;
       write(file, `export * from "${relative(file, asJavaScript(target))}";\n`);
     }
-    // Release 0.2 exported all of dist/, and its running programs start others by their paths in it.
-    keepFormerPaths(draft, [...sources].map(asJavaScript));
     const { version, type, license } = readJson(path.join(root, "package.json"));
     write("package.json", `${JSON.stringify({ version, type, license })}\n`);
     fs.renameSync(draft, dist);

@@ -4,7 +4,6 @@ import { existsSync, mkdirSync, readFileSync, renameSync, symlinkSync } from "no
 import os from "node:os";
 import path from "node:path";
 import { fileURLToPath } from "node:url";
-import { keepFormerPathsInClone } from "./former-paths.js";
 
 export const root = path.resolve(path.dirname(fileURLToPath(import.meta.url)), "../..");
 
@@ -43,9 +42,6 @@ export function repairClone() {
       mkdirSync(path.dirname(name), { recursive: true });
       symlinkSync(path.relative(path.dirname(where), resolved), draft);
       renameSync(draft, name);
-    }
-    if (stale.length > 0) {
-      keepFormerPathsInClone(root);
     }
   } catch (error) {
     giveUp(

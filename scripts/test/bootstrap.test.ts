@@ -40,12 +40,7 @@ function makeClone(t: Test) {
   symlinkSync(process.execPath, at("node_modules/node/bin/node"));
   write("package.json", { type: "module" });
   mkdirSync(at("scripts/lib"));
-  for (const file of [
-    "scripts/bootstrap.js",
-    "scripts/lib/installation.js",
-    "scripts/lib/former-paths.js",
-    "scripts/lib/system.js",
-  ]) {
+  for (const file of ["scripts/bootstrap.js", "scripts/lib/installation.js", "scripts/lib/system.js"]) {
     copyFileSync(path.join(repoRoot, file), at(file));
   }
   const prepare = () => execFileSync(process.execPath, [at("scripts/bootstrap.js"), "prepare"]);

@@ -1,4 +1,4 @@
-import { chmodSync, existsSync, globSync, readFileSync } from "node:fs";
+import { chmodSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
@@ -20,36 +20,6 @@ test("the package holds what runs, and nothing that only tests need", async (t) 
   );
   const files = ["package.json", "src/a/b.ts", "quorate.proto", "native/tls.c"];
   t.same([...files, "test", "scripts", "native/build"].filter(isNeededToRun), files);
-});
-
-test("the package starts by each path that an earlier release remembers", async (t) => {
-  const root = t.testdir();
-  await addSources(root, "9.9.9");
-  const formerPaths = [
-    "control/src/jobs/controller-main.ts",
-    "control/src/worker-main.ts",
-    "fleet/src/agent-main.ts",
-    "materializer/src/main.ts",
-    "orchestrator/bin/quorate.js",
-    "orchestrator/cli/bin/quorate.js",
-    "orchestrator/cli/src/fleet/agent-main.ts",
-    "orchestrator/cli/src/main.ts",
-    "orchestrator/cli/src/web/main.ts",
-    "web-server/src/main.ts",
-  ];
-  for (const file of formerPaths) {
-    const [, target = "?"] = /"(\.\.\/.*)"/.exec(readFileSync(path.join(root, file), "utf8")) ?? [];
-    t.ok(existsSync(path.join(root, file, "..", target)), file);
-  }
-  // The other dependencies are found in the clone above the test's directory.
-  const { stdout } = await run(
-    process.execPath,
-    [path.join(root, "orchestrator/cli/bin/quorate.js"), "--version"],
-    {
-      timeoutMs: 120_000,
-    },
-  );
-  t.equal(stdout, "9.9.9\n");
 });
 
 test("the package's command line runs from a bundle, although the package lacks the build scripts", async (t) => {

@@ -14,7 +14,7 @@ function strayNames(installed: string): string[] {
   const manifest = readJsonFile<Record<string, object>>(path.join(installed, "package.json"));
   const dependencies = { ...manifest["dependencies"], ...manifest["optionalDependencies"] };
   const dist = path.join(installed, "dist");
-  return fs.globSync("{*,lib/*,services/*,orchestrator/cli}/src/**/*.js", { cwd: dist }).flatMap((file) => {
+  return fs.globSync("{*,lib/*,services/*}/src/**/*.js", { cwd: dist }).flatMap((file) => {
     const text = fs.readFileSync(path.join(dist, file), "utf8");
     const imported = [...text.matchAll(/^(?:import|export|\}).* from "([^"]+)";$|\bimport\("([^"]+)"\)/gm)];
     const isThere = (name: string): boolean =>

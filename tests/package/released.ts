@@ -14,17 +14,12 @@ const timeoutMs = 600_000;
 /** Each expected error shows that the name has a real type. */
 const consumer = (name: string): string => `
 import { nodeId, type NodeId, parseRule } from "${name}/consensus";
-import { perform } from "${name}/control/operations/index.ts";
 const parsed: boolean = parseRule("n1").ok;
 const id: NodeId = nodeId("n1");
 // @ts-expect-error
 const plain: NodeId = "n1";
 // @ts-expect-error
 parseRule(1);
-declare const reporter: Parameters<typeof perform>[3];
-const url: string = (await perform("url", { at: "db1" }, { role: "leader" }, reporter)).url;
-// @ts-expect-error
-await perform("url", {}, { role: 1 }, reporter);
 `;
 
 const exportsOf = (installed: string): string[] =>
@@ -106,10 +101,7 @@ test("the packages of a release", async (t) => {
   t.comment((await run("du", ["-sm", server, laptop], { timeoutMs })).stdout);
   await checkTypes(t, server, "quorate");
   await checkTypes(t, laptop, "quorate-client");
-  const programs = /(^|[-/])main\.ts$/;
-  const imports = exportsOf(lean)
-    .filter((each) => !programs.test(each))
-    .map((each) => `import "quorate-client/${each}";\n`);
+  const imports = exportsOf(lean).map((each) => `import "quorate-client/${each}";\n`);
   fs.writeFileSync(path.join(laptop, "user.mjs"), imports.join(""));
   await t.resolves(
     place.exec(process.execPath, path.join(laptop, "user.mjs")),

@@ -40,7 +40,7 @@ test("an application that shares rows between tenants moves to shards", async (t
   };
   const order = async (...kinds: string[]): Promise<void> => {
     for (const kind of kinds) {
-      await cluster.run("workflow", kind, ...(kind === "complete" ? [] : ["--most-pause", "60s"]));
+      await cluster.run("workflow", kind, ...(kind === "complete" ? [] : ["--max-pause", "60s"]));
       await checkKeys(`after ${kind}`);
     }
   };

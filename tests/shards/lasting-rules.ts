@@ -133,7 +133,7 @@ test("two shards with followers", async (t) => {
       await onEach("grant set on parameter session_replication_role to app", "postgres");
       t.equal(await outcome(load), "done");
       await cluster.run("reshard", "split", "s2", "--into", "s2,s3");
-      await cluster.run("workflow", "switch", "--most-pause", "60s");
+      await cluster.run("workflow", "switch", "--max-pause", "60s");
       await cluster.run("workflow", "complete");
       t.ok(
         (await cluster.query("s3", "select from items where parent_id > 100")).length > 0,

@@ -82,17 +82,10 @@ export const throttleOption = (): Option =>
     'the maximum amount to copy per second, such as 20MB, or "auto" to slow down when the source is overloaded',
   ).argParser(parseRate);
 
-/**
- * Adds an option that has been renamed. Its old name keeps working, but is hidden from the help. Both fill the field
- * that the old name gives, because that field is part of the operation's input, which stays as it is.
- */
-function addRenamedOption(command: Command, option: Option, oldName: string): Command {
-  const old = new Option(option.flags.replace(/^\S+/, oldName), `an older name of ${option.long}`).hideHelp();
-  if (option.parseArg !== undefined) {
-    old.argParser(option.parseArg);
-  }
-  option.attributeName = () => old.attributeName();
-  return command.addOption(option).addOption(old);
+/** An option whose value goes into this field of the operation's input, instead of the field that its name gives. */
+function forField(field: string, option: Option): Option {
+  option.attributeName = () => field;
+  return option;
 }
 
 export function milliseconds(text: string): number {
@@ -104,23 +97,25 @@ export function milliseconds(text: string): number {
 }
 
 export const withMaxPause = (command: Command, byDefault: string): Command =>
-  addRenamedOption(
-    command,
-    new Option(
-      "--max-pause <time>",
-      `abort the switch if it pauses clients for longer than this (default: ${byDefault})`,
-    ).argParser(milliseconds),
-    "--most-pause",
+  command.addOption(
+    forField(
+      "mostPause",
+      new Option(
+        "--max-pause <time>",
+        `abort the switch if it pauses clients for longer than this (default: ${byDefault})`,
+      ).argParser(milliseconds),
+    ),
   );
 
 export const withSkipCheck = (command: Command): Command =>
-  addRenamedOption(
-    command,
-    new Option(
-      "--skip-check <function...>",
-      "don't check whether these functions still work after the rows have moved",
+  command.addOption(
+    forField(
+      "despite",
+      new Option(
+        "--skip-check <function...>",
+        "don't check whether these functions still work after the rows have moved",
+      ),
     ),
-    "--despite",
   );
 
 /** A command that works on the files and processes of this machine. */

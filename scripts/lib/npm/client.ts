@@ -1,12 +1,9 @@
 /** Reduces a finished package to quorate-client, which has the command line and the libraries but runs no servers. */
 import { globSync, readFileSync, rmSync } from "node:fs";
 import path from "node:path";
-import { asJavaScript, readSources } from "../dist.js";
-import { removeUnusedDeclarations } from "./declarations.ts";
+import { readSources } from "../dist.js";
 import { followImports } from "./imports.ts";
 
-/** The workspaces whose published modules the client offers. */
-const libraries = /^lib\/(?!control\/|backup\/)/;
 /** Only their modules stay that the command line or a library needs. */
 const servers =
   "{gateway,sidecar,operator,services/{materializer,supervisor,web-server},services/web/src/page}";
@@ -15,16 +12,8 @@ const servers =
 export function reduceToClient(root: string): ReadonlySet<string> {
   const dist = path.join(root, "dist");
   const remove = (file: string): void => rmSync(path.resolve(dist, file), { recursive: true, force: true });
-  const { files: sources, published } = readSources(root);
-  const entries = ["cli/src/main.js", "cli/src/bundle/build-main.js"];
-  for (const [name, source] of published) {
-    if (libraries.test(source)) {
-      entries.push(`exports/${name}.js`);
-    } else {
-      [`exports/${name}.js`, `exports/${name}.d.ts`].forEach(remove);
-    }
-  }
-  removeUnusedDeclarations(dist);
+  const libraries = [...readSources(root).published.keys()].map((name) => `exports/${name}.js`);
+  const entries = ["cli/src/main.js", "cli/src/bundle/build-main.js", ...libraries];
   const { files, packages } = followImports(
     entries.map((entry) => path.join(dist, entry)),
     ".js",
@@ -36,15 +25,13 @@ export function reduceToClient(root: string): ReadonlySet<string> {
     ),
   );
   const kept = new Set([...files, ...named]);
-  const isSource = new Set([...sources].flatMap((file) => [file, asJavaScript(file)]));
   const ofServers = new Set(globSync(`${servers}/**`, { cwd: dist }));
   for (const entry of globSync("**", { cwd: dist, withFileTypes: true }).filter((each) => each.isFile())) {
     const file = path.relative(dist, path.resolve(dist, entry.parentPath, entry.name));
-    const isFormerPath = !isSource.has(file) && !/^(exports\/|types\/|package\.json$)/.test(file);
-    if (isFormerPath || (ofServers.has(file) && !kept.has(path.join(dist, file)))) {
+    if (ofServers.has(file) && !kept.has(path.join(dist, file))) {
       remove(file);
     }
   }
-  ["extension", "sql", "../deploy", "../orchestrator", "../docs/internals/evidence"].forEach(remove);
+  ["extension", "sql", "../deploy", "../docs/internals/evidence"].forEach(remove);
   return packages;
 }

@@ -68,7 +68,7 @@ export function addDeclarations(root: string): void {
 }
 
 /** Those that no declaration in dist/exports/ leads to. */
-export function removeUnusedDeclarations(dist: string): void {
+function removeUnusedDeclarations(dist: string): void {
   const below = (directory: string): string[] =>
     fs.globSync(`${directory}/**/*.d.ts`, { cwd: dist }).map((file) => path.join(dist, file));
   const { files } = followImports(below("exports"), ".d.ts");

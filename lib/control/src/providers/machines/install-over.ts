@@ -10,10 +10,7 @@ import { bad } from "../../error-codes.ts";
 import { say } from "../../report.ts";
 import { sidecarMain } from "../local/programs.ts";
 
-/** Every release since 0.1 has this one. */
-const launcher = "orchestrator/cli/bin/quorate.js";
-/** In a clone of 0.3 or later, `npx quorate` starts this one. */
-const newerLauncher = "cli/bin/quorate.js";
+const launcher = "cli/bin/quorate.js";
 const sidecar = "sidecar/src/main.ts";
 const note =
   '// Written by "quorate node install-over". "git checkout ." brings the clone\'s own program back.';
@@ -30,9 +27,7 @@ process.execve(command[0], [...command, ...process.argv.slice(2)]);
 export async function installOver(directory: string) {
   const at = (file: string): string => path.resolve(directory, file);
   if (!["package.json", launcher, sidecar].every((file) => existsSync(at(file)))) {
-    throw bad(
-      `${directory} is not a clone of Quorate 0.1 or later: name the one that the node was started from`,
-    );
+    throw bad(`${directory} is not a clone of Quorate: name the one that the node was started from`);
   }
   const clone = realpathSync(directory);
   // An npm package has these sources in dist/, and its launcher above that.
@@ -44,9 +39,7 @@ export async function installOver(directory: string) {
   const manifest = readJsonFile<object>(at("package.json"));
   const start = `#!/usr/bin/env node\n${note}\nawait import(${JSON.stringify(pathToFileURL(path.join(own, launcher)))});\n`;
   await writeDurable(at(sidecar), sidecarForwarder(process.execPath, sidecarMain), { mode: 0o644 });
-  for (const file of [launcher, newerLauncher].map(at).filter(existsSync)) {
-    await writeDurable(file, start, { mode: 0o755 });
-  }
+  await writeDurable(at(launcher), start, { mode: 0o755 });
   // Last: a running sidecar takes this number as the sign that the release is installed.
   const text = JSON.stringify({ ...manifest, version: runningRelease }, undefined, 2);
   await writeDurable(at("package.json"), `${text}\n`, { mode: 0o644 });
