@@ -6,7 +6,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
-import { findNode } from "@quorate/control/providers/local/released-deployment.ts";
+import { findNode } from "@quorate/control/deployment/deployment.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
 import { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";

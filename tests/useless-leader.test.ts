@@ -1,7 +1,7 @@
 /** A leader that runs but accepts no new session is replaced, and `node restart` of a leader hands over first. */
 import { guardedGet, poll } from "@quorate/common";
 import { failedChecks, isChecked } from "@quorate/consensus";
-import { accessOf } from "@quorate/control/providers/local/released-deployment.ts";
+import { accessOf } from "@quorate/control/deployment/deployment.ts";
 import { formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";

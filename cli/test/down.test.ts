@@ -6,10 +6,10 @@ import { mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "nod
 import path from "node:path";
 import { isAlive, livePid, takePidFile } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
+import type { LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { stopCluster, supervisorPid } from "@quorate/control/providers/local/down.ts";
 import { paths, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
-import type { LocalShard } from "@quorate/control/providers/local/released-deployment.ts";
 import { stopHost } from "@quorate/fleet/stop-host.ts";
 import t, { type Test } from "tap";
 

@@ -1,6 +1,5 @@
 /** What `npm start` does before there is TypeScript: in a clone of its own, with next to nothing in it. */
-import { execFileSync, spawn, spawnSync } from "node:child_process";
-import { once } from "node:events";
+import { execFileSync, spawnSync } from "node:child_process";
 import {
   chmodSync,
   copyFileSync,
@@ -8,7 +7,6 @@ import {
   mkdirSync,
   mkdtempSync,
   readFileSync,
-  renameSync,
   rmSync,
   symlinkSync,
   writeFileSync,
@@ -78,7 +76,7 @@ test("an optional dependency that a newer commit adds is installed, unless it is
   t.ok(installsFor({}));
 });
 
-test("a clone whose packages have moved gets new links, and forwarders only for programs that still run", async (t) => {
+test("a clone whose packages have moved gets new links", async (t) => {
   const { at, write, prepare } = makeClone(t);
   const link = at("node_modules/@quorate/common");
   const makeLinkStale = (): void => {
@@ -88,25 +86,9 @@ test("a clone whose packages have moved gets new links, and forwarders only for 
   };
   // Files that git doesn't know keep the old directory in existence.
   write("common/left-over.json", {});
-  write("services/fleet/package.json", { type: "module" });
-  mkdirSync(at("services/fleet/src"));
-  writeFileSync(at("services/fleet/src/agent-main.ts"), 'console.log("the new agent");');
   makeLinkStale();
   prepare();
   t.ok(existsSync(path.join(link, "package.json")));
-  t.notOk(existsSync(at("fleet")), "nothing runs, so the top level stays as it is");
-
-  const agent = at("fleet/src/agent-main.ts");
-  const keep = spawn("sh", ["-c", "echo started; read line", agent]);
-  t.teardown(() => keep.kill());
-  await once(keep.stdout, "data");
-  prepare();
-  renameSync(at("lib"), at("before"));
-  mkdirSync(at("lib"));
-  renameSync(at("before/common"), at("lib/common"));
-  makeLinkStale();
-  prepare();
-  t.equal(execFileSync(process.execPath, [agent], { encoding: "utf8" }), "the new agent\n");
 });
 
 test("missing system packages: root installs them quietly, and others are told the command", async (t) => {

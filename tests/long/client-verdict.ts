@@ -1,7 +1,7 @@
 /** Two incidents in which every node runs and streams, while clients get errors. */
 import { guardedGet, poll } from "@quorate/common";
 import { failedChecks, isChecked } from "@quorate/consensus";
-import { accessOf } from "@quorate/control/providers/local/released-deployment.ts";
+import { accessOf } from "@quorate/control/deployment/deployment.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { metricsOf } from "@quorate/lab/clusters/backup-cluster.ts";
 import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";

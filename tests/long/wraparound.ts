@@ -1,6 +1,6 @@
 /** Transaction ids and multixact ids run out. `status` names what holds vacuum back, and its commands work. */
 import { guardedGet } from "@quorate/common";
-import { accessOf } from "@quorate/control/providers/local/released-deployment.ts";
+import { accessOf } from "@quorate/control/deployment/deployment.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t from "tap";

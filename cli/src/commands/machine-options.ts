@@ -12,6 +12,7 @@ import { backupOption } from "@quorate/control/backups/backup-option.ts";
 import { withChoice } from "@quorate/control/backups/chosen-repository.ts";
 import { endingWithDoubts } from "@quorate/control/backups/newest-commits.ts";
 import { policyAdvice } from "@quorate/control/backups/restore.ts";
+import { findNode } from "@quorate/control/deployment/deployment.ts";
 import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
 import {
   defaultPort,
@@ -24,7 +25,6 @@ import {
 } from "@quorate/control/deployment/places.ts";
 import { findCluster, leaveContext, type Target } from "@quorate/control/deployment/target.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
-import { findNode } from "@quorate/control/providers/local/released-deployment.ts";
 import { type InitRequest, initNode, planFirstNode } from "@quorate/control/providers/machines/init.ts";
 import { joinNode, planJoin } from "@quorate/control/providers/machines/join.ts";
 import {

@@ -7,11 +7,11 @@ import { formats, poll, type TlsFiles, takePidFile, writeDurable } from "@quorat
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { tenantSecret } from "@quorate/config/fleet-map.ts";
 import { hostConfigSchema, nodesAt, registerClusterName, type Seat } from "@quorate/config/host-config.ts";
+import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import { grpcAddress } from "@quorate/control/deployment/observe.ts";
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { resolveDir } from "@quorate/control/providers/local/files.ts";
-import type { Shard } from "@quorate/control/providers/local/released-deployment.ts";
 import { say } from "@quorate/control/report.ts";
 import { useClientAccess } from "@quorate/proto";
 import { z } from "zod";

@@ -5,6 +5,7 @@
 import { nodesAt, type Seat } from "@quorate/config/host-config.ts";
 import { parsePolicy } from "@quorate/config/policy-text.ts";
 import { builtInPolicies } from "@quorate/consensus";
+import type { ClusterNode, Shard } from "@quorate/control/deployment/deployment.ts";
 import type {
   MemberChange,
   NodeFactory,
@@ -12,7 +13,6 @@ import type {
   NodeSupply,
 } from "@quorate/control/deployment/provider.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
-import type { ClusterNode, Shard } from "@quorate/control/providers/local/released-deployment.ts";
 import { say } from "@quorate/control/report.ts";
 import { makeNodeAt, removeNodeAt, unfitHosts } from "./clusters.ts";
 import { clusterIn, type Fleet, openFleet, type Seated } from "./fleet-file.ts";

@@ -1,6 +1,6 @@
 /** --tenant: a fleet's cluster, as the commands for a single cluster know one. */
 import { registerClusterName } from "@quorate/config/host-config.ts";
-import type { Deployment } from "@quorate/control/providers/local/released-deployment.ts";
+import type { Deployment } from "@quorate/control/deployment/deployment.ts";
 import { clusterIn, type FleetOption, openFleet, registerClusterOf } from "./fleet-file.ts";
 import { fleetProvider } from "./provider.ts";
 import { withRegister } from "./register.ts";

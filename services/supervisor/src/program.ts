@@ -21,10 +21,10 @@ import {
   sendSignal,
   takePidFile,
 } from "@quorate/common";
+import type { LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { commandLine, livePid } from "@quorate/control/providers/local/processes.ts";
 import { gatewayMain, orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
-import type { LocalShard } from "@quorate/control/providers/local/released-deployment.ts";
 import { linesTo, reportByDefault } from "@quorate/control/report.ts";
 import { connectSidecar } from "@quorate/proto";
 import { watchGrowth } from "./growth-watch.ts";

@@ -3,7 +3,7 @@
 import type { Logger } from "@quorate/common";
 import { mergeByTime } from "@quorate/common/wrong-clocks.ts";
 import { placesOf } from "@quorate/control/access/web-logins.ts";
-import type { Shard } from "@quorate/control/providers/local/released-deployment.ts";
+import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import type { Topics } from "@quorate/web/api.ts";
 import { ShardWatch } from "./shard-watch.ts";
 

@@ -2,13 +2,13 @@
 
 import { hostPort } from "@quorate/common";
 import { ownSession, readsWithoutProof } from "@quorate/common/postgres/local-sql.ts";
+import { findNode, type Shard } from "@quorate/control/deployment/deployment.ts";
 import { describeAll } from "@quorate/control/deployment/observe.ts";
 import { lastingSocketOf } from "@quorate/control/deployment/superuser.ts";
 import { growthOf } from "@quorate/control/growth/view.ts";
 import type { Finding } from "@quorate/control/insight/live-types.ts";
 import { doubtMs } from "@quorate/control/insight/status-findings.ts";
 import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
-import { findNode, type Shard } from "@quorate/control/providers/local/released-deployment.ts";
 import { counted } from "@quorate/control/report.ts";
 import { doubtsOf } from "@quorate/control/shards/status.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";

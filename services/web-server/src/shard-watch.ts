@@ -1,7 +1,7 @@
 /** One shard, while somebody looks and its nodes stay the same. */
 import { type Logger, messageOf } from "@quorate/common";
 import { failedChecks, isChecked } from "@quorate/consensus";
-import type { Shard } from "@quorate/control/providers/local/released-deployment.ts";
+import type { Shard } from "@quorate/control/deployment/deployment.ts";
 import type { ClusterPicture, Sighting } from "@quorate/control/status/cluster-status.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";
 import { followPicture } from "@quorate/control/status/watch.ts";

@@ -14,10 +14,10 @@ import {
 import { freePortRange, guardedGet, poll, SecretFile } from "@quorate/common";
 import type { SidecarConfigInput } from "@quorate/config/sidecar-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
+import { accessOf } from "@quorate/control/deployment/deployment.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
 import { openDirToPostgres, paths, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
-import { accessOf } from "@quorate/control/providers/local/released-deployment.ts";
 import { collectEvents } from "@quorate/control/status/events.ts";
 import type { AuditEvent } from "@quorate/proto/coordination/events.ts";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";

@@ -18,14 +18,10 @@ import {
   poll,
   sendSignal,
 } from "@quorate/common";
+import { type ClusterNode, findNode, type LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { appUrl, openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
-import {
-  type ClusterNode,
-  findNode,
-  type LocalShard,
-} from "@quorate/control/providers/local/released-deployment.ts";
 import {
   type ClusterPicture,
   formatPicture,

@@ -32,6 +32,7 @@ import {
 } from "@quorate/common";
 import type { BackupConfigInput } from "@quorate/config/backup-config.ts";
 import { localBackup } from "@quorate/control/backups/backup-section.ts";
+import { accessOf, findNode, type LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { defaultPort, portsFrom } from "@quorate/control/deployment/places.ts";
 import { bringUp } from "@quorate/control/nodes/bring-up.ts";
@@ -47,7 +48,6 @@ import {
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { orchestratorMain, sidecarMain } from "@quorate/control/providers/local/programs.ts";
-import { accessOf, findNode, type LocalShard } from "@quorate/control/providers/local/released-deployment.ts";
 import { type ClusterPicture, formatPicture, isWhole } from "@quorate/control/status/cluster-status.ts";
 import { followPicture } from "@quorate/control/status/watch.ts";
 import { processesIn } from "@quorate/sidecar/postgres-process.ts";

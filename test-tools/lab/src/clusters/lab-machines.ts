@@ -3,9 +3,9 @@ import { copyFileSync, mkdirSync } from "node:fs";
 import path from "node:path";
 import { poll, run } from "@quorate/common";
 import { machineFiles, secretFiles } from "@quorate/config/machine-files.ts";
+import type { LocalShard } from "@quorate/control/deployment/deployment.ts";
 import { askLeader } from "@quorate/control/deployment/observe.ts";
 import { openCluster, paths, writeClusterFile } from "@quorate/control/providers/local/files.ts";
-import type { LocalShard } from "@quorate/control/providers/local/released-deployment.ts";
 import { quorateBin } from "./cluster.ts";
 import type { NetLab } from "./netlab.ts";
 
