@@ -92,6 +92,7 @@ async function release(options: Options): Promise<string> {
     commit,
     objections: [...provenance.objections, ...asked],
     notRun: provenance.notRun,
+    results: provenance.results,
   };
   const edition = { version, commit, verified, fast: options.fast === true, extensions: true };
   const makeParts = await planParts(edition, options);
@@ -112,7 +113,7 @@ async function main(): Promise<void> {
     )
     .option("--out <directory>", "a new or empty directory (default: build/release/VERSION)")
     .option("--only <parts>", `make only some of these, separated by commas: ${parts.join(", ")}`, parseParts)
-    .option("--unverified", "accept uncommitted changes and an incomplete test verdict, and mark every file")
+    .option("--unverified", "accept uncommitted changes and checks that have not passed, and mark every file")
     .option("--fast", "compress quickly; the files are larger")
     .addOption(
       new Option("--engine <program>", "what builds the image (default: the first that works)").choices(

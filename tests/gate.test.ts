@@ -1,20 +1,24 @@
-/** CI's gate covers every invariant and every harm on real servers, and stays within its budget. */
-import { existsSync, readFileSync } from "node:fs";
+/** CI covers every invariant and every harm on real servers, and each test says what it needs. */
+import { existsSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { test } from "tap";
-import { tableOfChecks } from "../scripts/lib/checks.ts";
-import { addedSeconds, type Cost, costsPath } from "../scripts/lib/costs.ts";
+import { checkOf, findChecks, smokeTests } from "../scripts/lib/checks.ts";
 import { harms } from "../scripts/lib/harms.ts";
-import { readTable } from "../scripts/lib/ledger.ts";
-import { longSuites } from "../scripts/lib/long-suites.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { filesLike } from "../scripts/lib/suites.ts";
-import { gateBudgetMinutes, isInGate, releaseSuites, rotationFiles } from "../scripts/lib/tiers.ts";
-import { besideOthersVariable } from "../scripts/lib/time-bound.ts";
 
 const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
-const checks = tableOfChecks();
-const gate = checks.filter(isInGate);
+const checks = findChecks();
+const gate = checks.filter(({ level }) => level !== "slow");
+const campaigns = globSync("{tests,lib/*/test}/**/*.campaign.ts", { cwd: repoRoot }).map((file) =>
+  checkOf(file),
+);
+const tests = [...checks.filter(({ name }) => name.endsWith(".ts")), ...campaigns];
+
+/** A larger size of a test sets variables, and then imports the file that has the cases. */
+function casesOf(file: string): string {
+  const imported = /^await import\("(\.[^"]+)"\);/m.exec(read(file))?.[1];
+  return imported === undefined ? file : path.join(path.dirname(file), imported);
+}
 
 /** Whether the file, or a helper that it imports, uses one of the laboratory's harnesses for real servers. */
 function startsServers(file: string): boolean {
@@ -45,48 +49,82 @@ test("every invariant is in the list of harms", async (t) => {
 
 test("every harm has checks in the gate, and they run real servers", async (t) => {
   const inGate = new Set(gate.map(({ name }) => name));
-  const inTurns = new Set(filesLike(rotationFiles));
   for (const [harm, files] of Object.entries(harms)) {
-    const unfit = files.filter((file) => !inGate.has(file) || inTurns.has(file) || !startsServers(file));
+    const unfit = files.filter((file) => !inGate.has(file) || !startsServers(file));
     t.same({ hasChecks: files.length > 0, unfit }, { hasChecks: true, unfit: [] }, harm);
   }
   t.notOk(startsServers("lib/consensus/test/lease.test.ts"), "control");
 });
 
-test("a bound on time that isn't asserted beside other checks is asserted alone", async (t) => {
-  const relieved = checks.filter(({ env }) => env?.[besideOthersVariable] !== undefined);
-  t.ok(relieved.length > 0, "there are some");
-  for (const { name } of relieved) {
-    const twin = checks.find((check) => check.name === `${name}@timed`);
+test("every bound on time is asserted by a test that runs alone", async (t) => {
+  const timed = tests.filter(({ name }) => /^import \{[^}]*\bassertWithin\b/m.test(read(name)));
+  const alone = new Set(
+    checks.filter((check) => check.isAlone && tests.includes(check)).map(({ name }) => casesOf(name)),
+  );
+  t.ok(timed.length > 0, "there are some");
+  t.same(
+    timed.map(({ name }) => name).filter((name) => !alone.has(name)),
+    [],
+    'each says "// needs: alone", or a slow test that imports it does',
+  );
+});
+
+test("CI needs only what .ci/run installs, and downloads nothing", async (t) => {
+  const built = ["postgres", "other-majors", "earlier-release", "extension-asserts"];
+  const installed = (program: string) =>
+    new RegExp(`^tools=\\(.*\\b${program}\\b`, "m").test(read(".ci/run"));
+  t.same(
+    gate
+      .filter(
+        ({ needs, requires }) => !needs.every((need) => built.includes(need)) || !requires.every(installed),
+      )
+      .map(({ name }) => name),
+    [],
+  );
+  t.match(read(".ci/run"), /set -- --all\nnpm test -- "\$@" /);
+});
+
+test("plain npm test builds one PostgreSQL, and runs its smoke tests", async (t) => {
+  const quick = checks.filter(({ level }) => level === "quick");
+  t.same([...new Set(quick.flatMap(({ needs }) => needs))], ["postgres"]);
+  t.same(
+    smokeTests.filter((file) => !quick.some(({ name }) => name === file)),
+    [],
+  );
+});
+
+test("a test that uses another build says so", async (t) => {
+  const signs = [
+    ["other-majors", /ensurePostgres\(\{ major: 17|TestCluster\.start\([^)]*major: 17/],
+    ["earlier-release", /\bensureRelease\(/],
+  ] as const;
+  for (const [need, sign] of signs) {
+    const lacking = tests.filter(
+      ({ name, needs }) => sign.test(read(name)) && !needs.some((each) => each.startsWith(need)),
+    );
     t.same(
-      [twin?.isAlone, twin?.tier, twin?.env?.[besideOthersVariable]],
-      [true, "rotation", undefined],
-      name,
+      lacking.map(({ name }) => name),
+      [],
+      `// needs: ${need}`,
     );
   }
 });
 
-test("the gate needs no tool that a machine may lack, and downloads nothing", async (t) => {
-  const unfit = gate.filter(
-    ({ requires, suites, isLong }) =>
-      requires.length > 0 || (isLong && suites.some((name) => releaseSuites.includes(name))),
+test("every file with cases is run by a test", async (t) => {
+  const hasCases = (file: string) =>
+    /^import (?!type )[^;]*from "tap";/m.test(read(file)) && /^(await )?(t\.)?test\(/m.test(read(file));
+  const run = new Set(tests.flatMap(({ name }) => [name, casesOf(name)]));
+  const exclude = ["**/node_modules", "build", "dist", "dist.*"];
+  const found = globSync("**/*.ts", { cwd: repoRoot, exclude }).filter(hasCases);
+  t.ok(found.includes("tests/gate.test.ts"), "they are found");
+  t.same(
+    found.filter((file) => !run.has(file)),
+    [],
+    "its name must end in .test.ts or .slow.test.ts",
   );
   t.same(
-    unfit.map(({ name }) => name),
+    [...run].filter((file) => !existsSync(path.join(repoRoot, file))),
     [],
-  );
-  t.same(
-    releaseSuites.filter((name) => !longSuites.some((suite) => suite.name === name)),
-    [],
-    "the tier release names no suite that is gone",
-  );
-});
-
-test("the committed costs of the tiers quick and gate are within their budget", async (t) => {
-  const costs = readTable<Cost>(path.join(repoRoot, costsPath));
-  const minutes = gate.reduce((sum, check) => sum + addedSeconds(check, costs), 0) / 60;
-  t.ok(
-    minutes <= gateBudgetMinutes,
-    `${minutes.toFixed(1)} of ${gateBudgetMinutes} minutes on two cores; npm test -- --list --tier quick,gate has the costs`,
+    "no larger size imports a file that is gone",
   );
 });

@@ -1,9 +1,8 @@
-import { readFileSync } from "node:fs";
+import { globSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { filesLike, programSuites } from "../scripts/lib/suites.ts";
 
 const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
 
@@ -14,9 +13,11 @@ test("each program explains itself", async (t) => {
   );
   const programs = new Set([
     ...fromScripts,
-    ...programSuites.map(({ program }) => program),
+    ...[...read("CONTRIBUTING.md").matchAll(/^\| `([\w./-]+\.ts)` \|/gm)].map(([, file = ""]) => file),
     ...[...read("bench/main.ts").matchAll(/^ {2}\["([a-z-]+)",/gm)].map(([, name]) => `bench/${name}.ts`),
-    ...filesLike(["scripts/*.{ts,js}", "!(node_modules|build)/bin/*.js"]),
+    ...globSync(["scripts/*.{ts,js}", "!(node_modules|build)/bin/*.js"], {
+      cwd: repoRoot,
+    }),
   ]);
   for (const program of programs) {
     const { stdout } = await run(process.execPath, [path.join(repoRoot, program), "--help"], {

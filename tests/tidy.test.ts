@@ -1,15 +1,11 @@
 /** The rules of the repository, as tests: what a reviewer would otherwise have to remember. */
 
 import { execFileSync } from "node:child_process";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
-import { tableOfChecks } from "../scripts/lib/checks.ts";
-import { longSuites } from "../scripts/lib/long-suites.ts";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { filesLike, pooledSuites, programSuites } from "../scripts/lib/suites.ts";
-import { quickFiles, releaseFiles, rotationFiles } from "../scripts/lib/tiers.ts";
 import { isSlow, patternsIn } from "./lib/slow-patterns.ts";
 
 const files = execFileSync("git", ["ls-files", "-z"], { cwd: repoRoot, encoding: "utf8" })
@@ -75,68 +71,8 @@ test("no test is switched off or runs alone", async (t) => {
   );
 });
 
-test("every test file belongs to a suite", async (t) => {
-  const checks = tableOfChecks();
-  const inUse = new Set(
-    checks.filter(({ tier }) => ["quick", "gate", "rotation"].includes(tier)).map(({ file }) => file),
-  );
-  const named = files.filter((file) => /\.test\.[cm]?[jt]sx?$/.test(file));
-  const forgotten = "test-tools/sim/src/forgotten.test.ts";
-  t.same(
-    [...named, forgotten].filter((file) => !inUse.has(file)),
-    [forgotten],
-    "each *.test.ts but the control is in the gate or in the rotation",
-  );
-  t.match(read(".ci/run"), /set -- --all\nnpm test -- "\$@" /);
-
-  const inSuites = new Set(checks.flatMap(({ file }) => file ?? []));
-  const startsTests = (file: string) =>
-    /^import (?!type )[^;]*from "tap";/m.test(read(file)) && /^(await )?(t\.)?test\(/m.test(read(file));
-  const others = files.filter((file) => file.endsWith(".ts") && !named.includes(file) && startsTests(file));
-  t.ok(others.includes("tests/web/suite.ts"), "files with other names are found");
-  t.same(
-    others.filter((file) => !inSuites.has(file)),
-    [],
-  );
-  const signs = [
-    ["other-majors", /ensurePostgres\(\{ major: 17|TestCluster\.start\([^)]*major: 17/],
-    ["earlier-release", /\bensureRelease\(/],
-  ] as const;
-  for (const [need, sign] of signs) {
-    const having = checks
-      .filter(
-        ({ needs, suites }) => needs.some((each) => each.startsWith(need)) && !suites.includes("majors"),
-      )
-      .map(({ file }) => file);
-    t.same(
-      [...inSuites].filter((file) => !having.includes(file) && sign.test(read(file))),
-      [],
-      `a file that needs ${need} is in a suite that says so`,
-    );
-  }
-  const patterns = [
-    ...[...pooledSuites, ...longSuites].flatMap((suite) => suite.files),
-    ...quickFiles,
-    ...rotationFiles,
-    ...releaseFiles,
-  ];
-  const spelledOut = patterns.flatMap((pattern) => {
-    const [, before, names, after] = /^(.*)\{(.*)\}(.*)$/.exec(pattern) ?? [];
-    return names?.split(",").map((name) => `${before}${name}${after}`) ?? [pattern];
-  });
-  t.same(
-    spelledOut.filter((pattern) => filesLike([pattern]).length === 0),
-    [],
-    "the table names no file that is gone",
-  );
-});
-
-test("the scripts, suites and benchmarks that pages and messages name exist", async (t) => {
+test("the scripts, tests and benchmarks that pages and messages name exist", async (t) => {
   const scripts = Object.keys(JSON.parse(read("package.json")).scripts);
-  const suites = [
-    ...tableOfChecks().flatMap((check) => check.suites),
-    ...programSuites.map(({ name }) => name),
-  ];
   const texts = files.filter((file) => /\.(md|ts|js|yaml)$/.test(file) && file !== "CHANGELOG.md").map(read);
   const named = (pattern: RegExp) => [
     ...new Set(texts.flatMap((text) => [...text.matchAll(pattern)].map(([, name = ""]) => name))),
@@ -146,7 +82,9 @@ test("the scripts, suites and benchmarks that pages and messages name exist", as
     [],
   );
   t.same(
-    named(/npm test -- --suite ([a-z][a-z-]+)(?![a-z,-])/g).filter((name) => !suites.includes(name)),
+    named(/(?:npm test --|npx node)(?: --[a-z]+)* ([a-z-]+\/[\w./{},-]*[a-z])/g).filter(
+      (name) => globSync(name, { cwd: repoRoot }).length === 0,
+    ),
     [],
   );
   t.same(
@@ -178,7 +116,7 @@ test("each invariant of the protocol is named where it is kept", async (t) => {
 
 test("one dialect: a file begins by saying what it is for, and data is a type", async (t) => {
   const sources = files.filter((file) => file.endsWith(".ts"));
-  const hasHeader = (source: string): boolean => /^(#!.*\n)?\/\*\*/.test(source);
+  const hasHeader = (source: string): boolean => /^(#!.*\n|\/\/ (needs|timeout): .*\n)*\/\*\*/.test(source);
   t.same(
     sources.filter((file) => !file.endsWith(".test.ts") && !hasHeader(read(file))),
     [],

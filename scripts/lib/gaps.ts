@@ -12,8 +12,7 @@ export type Gap = {
 const isHostLimit = (reason: string): boolean =>
   Object.values(hostLimits).some((limit) => reason.startsWith(limit));
 
-/** `undone`: how many checks a deadline or a signal has stopped, or kept from starting. */
-export function gapsOf(checks: readonly Check[], results: readonly JobResult[], undone: number): Gap[] {
+export function gapsOf(checks: readonly Check[], results: readonly JobResult[], isStopped: boolean): Gap[] {
   const gaps = results.flatMap(({ name, result, skipped }): Gap[] => {
     const harms = checks.find((check) => check.name === name)?.harms ?? [];
     if (result !== "skipped" || harms.length === 0) {
@@ -24,6 +23,6 @@ export function gapsOf(checks: readonly Check[], results: readonly JobResult[], 
     const title = `${isFailure ? "failed" : "incomplete"}: ${name} was skipped, but must try ${harms.join("; ")}`;
     return [{ isFailure, lines: [title, ...reasons.map((reason) => `    ${reason}`)] }];
   });
-  const cutShort = { isFailure: true, lines: [`failed: the run ended before ${undone} of its checks did`] };
-  return undone > 0 ? [...gaps, cutShort] : gaps;
+  const cutShort = { isFailure: true, lines: ["failed: the run was interrupted"] };
+  return isStopped ? [...gaps, cutShort] : gaps;
 }

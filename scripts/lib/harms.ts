@@ -1,6 +1,6 @@
 /**
  * The invariants, and the other ways to lose data or to answer wrongly, each with the checks that try it on real
- * servers. A file that is named here is in the gate, or in the tier quick. tests/gate.test.ts holds this list against
+ * servers. CI must run every file that is named here. tests/gate.test.ts holds this list against
  * the invariants of ARCHITECTURE.md and lib/sharding/README.md.
  */
 

@@ -13,28 +13,30 @@ import { ensureAddon } from "./addon.ts";
 import { repoRoot } from "./repo.ts";
 import { installSystemPackages } from "./system.js";
 
-export const otherMajors = (): number[] =>
+const otherMajors = (): number[] =>
   pinnedReleases.map(({ major }) => major).filter((major) => major !== chosenMajor());
 
 /** For builders in packages that scripts/ doesn't import. */
 const runProgram = (file: string, ...args: string[]) =>
   run(process.execPath, [path.join(repoRoot, file), ...args], { timeoutMs: 3_600_000 });
 
+async function buildServers(): Promise<void> {
+  await ensurePostgres();
+  // One test wants our pgBackRest, even if the system has a good one.
+  await ensurePgbackrest({ privateOnly: true });
+  const build = ensureAddon();
+  if ("reason" in build) {
+    throw new Error(`the gateway's native transport can't be built: ${build.reason}`);
+  }
+}
+
 const builders = {
-  postgres: () => ensurePostgres(),
+  postgres: buildServers,
   stock: async () => process.env["QUORATE_STOCK_POSTGRES"] || (await ensurePostgres({ flavour: "stock" })),
   "extension-asserts": () => ensurePostgres({ extensionAsserts: true }),
   "other-majors": async () => {
     for (const major of otherMajors()) {
       await ensurePostgres({ major });
-    }
-  },
-  // One test wants ours, even if the system has a good one.
-  pgbackrest: () => ensurePgbackrest({ privateOnly: true }),
-  addon: async () => {
-    const build = ensureAddon();
-    if ("reason" in build) {
-      throw new Error(`the gateway's native transport can't be built: ${build.reason}`);
     }
   },
   "earlier-release": () => runProgram("test-tools/lab/src/machines/releases.ts"),
@@ -46,6 +48,8 @@ const builders = {
 } satisfies Record<string, () => Promise<unknown>>;
 
 export type Need = keyof typeof builders;
+export const needNames: readonly string[] = Object.keys(builders);
+export const isNeed = (word: string): word is Need => needNames.includes(word);
 
 /**
  * These compile PostgreSQL, and are begun together. Each has phases that use one processor, such as unpacking,
@@ -57,9 +61,20 @@ export async function buildNeed(need: Need): Promise<void> {
   await builders[need]();
 }
 
-/** The other names are programs. */
-export type Requirement =
-  "root" | "kubernetes" | "docker-engine" | "docker" | "java" | "mvn" | "go" | "strace";
+const programs = [
+  "docker",
+  "java",
+  "mvn",
+  "go",
+  "strace",
+  "actionlint",
+  "clang-format-22",
+  "clang-tidy-22",
+] as const;
+export const requirements = ["root", "kubernetes", "docker-engine", ...programs] as const;
+export type Requirement = (typeof requirements)[number];
+export const isRequirement = (word: string): word is Requirement =>
+  requirements.some((each) => each === word);
 
 /** Why this machine doesn't meet the requirement, or undefined if it does. */
 export async function whyNot(requirement: Requirement): Promise<string | undefined> {

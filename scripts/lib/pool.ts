@@ -48,8 +48,7 @@ export type PoolOptions = {
   readonly timeoutMs: number;
   /** Ends the run: running jobs are stopped, and no more are started. */
   readonly stop: AbortSignal;
-  /** Asked when it is a job's turn. A job that may not start is left out. */
-  readonly mayStart: (job: Job) => boolean;
+  readonly onStart?: (job: Job) => void;
   readonly onOutput?: (text: string, job: Job) => void;
 };
 
@@ -64,11 +63,10 @@ const defaults: PoolOptions = {
   hasRoom: () => isPartlyIdle(0),
   timeoutMs: 1_200_000,
   stop: new AbortController().signal,
-  mayStart: () => true,
 };
 
 /** A case that is skipped with this reason belongs to a larger size of its file, which is a check of its own. */
-export const inOtherCheck = /^(only )?in the suite /;
+export const inOtherCheck = /^(only )?in \S+\.test\.ts/;
 
 function totalsOf({ format = "tap" }: Job, outcome: Outcome): Totals {
   if (format === "exit-code") {
@@ -116,7 +114,8 @@ export async function runJobs(
   const chosen = { ...defaults, ...options };
   await ensureReaper();
   const run = async (job: Job): Promise<void> => {
-    if (!chosen.stop.aborted && chosen.mayStart(job)) {
+    if (!chosen.stop.aborted) {
+      chosen.onStart?.(job);
       ended(await runJob(job, chosen));
     }
   };

@@ -1,9 +1,9 @@
 /**
  * For the few tests in which elapsed time is the promise. Such a bound means nothing while other tests take the
- * processors, so the table of checks gives every file that imports this module a run with nothing beside it.
+ * processors, so it is asserted only in a test that says `// needs: alone`. tests/gate.test.ts checks that there is one.
  */
 
-/** The runner sets this for a check that has such a twin, and for the changed tests of CI. A file that is started by hand asserts its bounds. */
+/** The runner sets this for every check that doesn't run alone. A file that is started by hand asserts its bounds. */
 export const besideOthersVariable = "QUORATE_BESIDE_OTHERS";
 
 interface Reporter {

@@ -60,7 +60,7 @@ test("a file that has skipped a case hasn't passed, unless the case belongs to a
     });`);
   const directory = t.testdir({
     "partly.mjs": `${skipping("needs root")} t.test("outer", { skip: process.pid > 0 }, async () => {});`,
-    "smaller.mjs": skipping('only in the suite "larger"'),
+    "smaller.mjs": skipping("only in larger.slow.test.ts"),
   });
   const jobs = ["partly.mjs", "smaller.mjs"].map((name) => jobOf(path.join(directory, name)));
   const results = await resultsOf(jobs, { jobs: 1 });
@@ -177,7 +177,7 @@ test("a job that ends is not replaced while the others fill the machine", async 
     jobs: 1,
     spareJobs: 1,
     hasRoom: ({ name }) => sleep(5).then(() => name === "c"),
-    mayStart: ({ name }) => events.push(`${name} starts`) > 0,
+    onStart: ({ name }) => events.push(`${name} starts`),
   });
   t.same(events, ["a starts", "c starts", "a ends", "c ends", "b starts", "b ends"]);
 });

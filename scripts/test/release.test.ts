@@ -20,6 +20,8 @@ import {
 import { copyVerified, parseSource } from "@quorate/config/programs/release/archive-source.ts";
 import { type Manifest, mismatchOf, thisHost } from "@quorate/config/programs/release/manifest.ts";
 import { type Test, test } from "tap";
+import { type Check, checkOf } from "../lib/checks.ts";
+import type { JobResult } from "../lib/pool.ts";
 import { launcherOf } from "../lib/release/archive.ts";
 import { missedUpdates, packagesIn } from "../lib/release/debian-sources.ts";
 import { writeRelease } from "../lib/release/directory.ts";
@@ -28,6 +30,8 @@ import { faultsOfPostgres } from "../lib/release/installation.ts";
 import { provenanceOf, stateOf } from "../lib/release/provenance.ts";
 import { sbomText } from "../lib/release/sbom.ts";
 import { repoRoot } from "../lib/repo.ts";
+import { hashSources, writeResult } from "../lib/results.ts";
+import { nothing } from "../lib/totals.ts";
 
 const host = thisHost();
 const fitting: Manifest = {
@@ -213,27 +217,51 @@ test("the archive's launcher finds its directory through a link, and refuses the
   t.match(await launch(machine(), "2.100"), { code: 1, stderr: /needs glibc 2\.100 or newer/ });
 });
 
-test("only a commit with a complete verdict is verified", async (t) => {
+test("only a commit that has passed every check is verified", async (t) => {
   const clone = makePlace(t);
-  const commit = async (verdict: string, code: number) => {
-    writeFiles(clone, { "scripts/test.ts": `console.log("${verdict}"); process.exitCode = ${code};` });
+  const checks = [checkOf("a.test.ts", ""), checkOf("b.slow.test.ts", "")];
+  const commit = async (files: Record<string, string>) => {
+    writeFiles(clone, files);
     const git = "git init -q && git add . && git -c user.name=t -c user.email=t@localhost commit -qm change";
     await run("sh", ["-c", git], { cwd: clone });
   };
-  await commit("1 passed, 1 stale", 1);
-  t.same((await provenanceOf(clone, {})).objections, [
-    "The test verdict is not complete: 1 passed, 1 stale.",
+  const record = (at: number, result: JobResult["result"], ...skipped: string[]) => {
+    const check = checks[at] as Check;
+    const ran = {
+      name: check.name,
+      result,
+      skipped,
+      output: "",
+      totals: nothing,
+      seconds: 1,
+      processorSeconds: 1,
+    };
+    writeResult(clone, ran, hashSources(clone)(check));
+  };
+  const provenance = (env = {}) => provenanceOf(clone, env, checks);
+  await commit({ ".gitignore": "/build/\n", "product.ts": "" });
+  record(0, "failed");
+  t.same((await provenance()).objections, [
+    "Of 2 checks, 1 have failed and 1 have not run on these sources.",
   ]);
-  await commit("skipped image: needs Docker\\n1 passed, 1 skipped", 3);
-  t.has(await provenanceOf(clone, {}), { objections: { length: 0 }, notRun: ["image: needs Docker"] });
-  await commit("2 passed", 0);
-  const clean = await provenanceOf(clone, {});
+  record(0, "passed");
+  record(1, "skipped", "needs Docker");
+  t.has(await provenance(), {
+    objections: { length: 0 },
+    notRun: ["b.slow.test.ts: needs Docker"],
+    results: { "a.test.ts": { result: "passed", failures: 1 } },
+  });
+  await commit({ "README.md": "" });
+  t.match((await provenance()).objections, [/0 have failed and 1 have not run/], "a page asks only for CI");
+  record(0, "passed");
+  const clean = await provenance();
   t.same(clean.objections, []);
-  t.match((await provenanceOf(clone, { QUORATE_POSTGRES_VERSION: "18.7" })).objections, [/VERSION is set/]);
+  t.match((await provenance({ QUORATE_POSTGRES_VERSION: "18.7" })).objections, [/VERSION is set/]);
   writeFiles(clone, { "new.ts": "" });
-  fs.appendFileSync(path.join(clone, "scripts/test.ts"), "\n");
-  t.same((await provenanceOf(clone, {})).objections, [
-    "There are uncommitted changes: scripts/test.ts, new.ts.",
+  fs.appendFileSync(path.join(clone, "product.ts"), "\n");
+  t.same((await provenance()).objections, [
+    "There are uncommitted changes: product.ts, new.ts.",
+    "Of 2 checks, 0 have failed and 2 have not run on these sources.",
   ]);
   t.not(await stateOf(clone), clean.state);
 });
@@ -250,7 +278,7 @@ test("the list of contents names pgBackRest's libraries and their sources", asyn
   const components = await packagesIn(path.join(place, "root"), "pgBackRest");
   await writeRelease(
     `${place}/1.0.0`,
-    { version: "1.0.0", commit: "abc", objections: [], notRun: [] },
+    { version: "1.0.0", commit: "abc", objections: [], notRun: [], results: {} },
     async (out) => {
       writeFiles(out, { "q.tar.gz": "archive" });
       return [{ file: `${out}/q.tar.gz`, description: "It.", components }];
@@ -271,7 +299,7 @@ test("the list of contents names pgBackRest's libraries and their sources", asyn
 test("a release appears whole or not at all, and an unverified one is marked", async (t) => {
   const place = makePlace(t);
   const target = path.join(place, "1.0.0");
-  const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [] };
+  const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [], results: {} };
   const make = async (out: string) => {
     writeFiles(out, { "q.tar.gz": "archive" });
     return [{ file: `${out}/q.tar.gz`, description: "It.", components: [{ name: "Node", version: "24" }] }];
@@ -292,10 +320,10 @@ test("a release appears whole or not at all, and an unverified one is marked", a
 
   await writeRelease(target, label, make);
   const { stdout } = await run("sha256sum", ["--check", "SHA256SUMS"], { cwd: target, env: { LC_ALL: "C" } });
-  t.equal(stdout, "CONTENTS.md: OK\nq.tar.gz: OK\nsbom.cdx.json: OK\n");
+  t.equal(stdout, "CONTENTS.md: OK\nq.tar.gz: OK\nsbom.cdx.json: OK\ntest-results.json: OK\n");
   t.match(
     fs.readFileSync(`${target}/CONTENTS.md`, "utf8"),
-    /Every check has passed.*may have run before.*verdicts\/1\.0\.0\.json.*q\.tar\.gz.*Node \| 24/s,
+    /Every check has passed.*test-results\.json.*q\.tar\.gz.*Node \| 24/s,
   );
   await t.rejects(writeRelease(target, label, make), /never overwritten/);
 
@@ -333,7 +361,7 @@ test("a release that is being written inside the clone doesn't count as a change
   const git = "git init -q && git -c user.name=t -c user.email=t@localhost commit -qm first --allow-empty";
   await run("sh", ["-c", git], { cwd: clone });
   const before = await stateOf(clone);
-  const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [] };
+  const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [], results: {} };
   await writeRelease(path.join(clone, "release"), label, async (out) => {
     writeFiles(out, { "q.tar.gz": "archive" });
     t.equal(await stateOf(clone), before);
@@ -353,7 +381,7 @@ test("a library that the archive copies is a known fault while Debian has a newe
 
 test("the known faults of a release name the PostgreSQL that lacks security fixes", async (t) => {
   const place = makePlace(t);
-  const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [] };
+  const label = { version: "1.0.0", commit: "abc", objections: [], notRun: [], results: {} };
   await writeRelease(`${place}/1.0.0`, label, async (out) => {
     writeFiles(out, { "q.tar.gz": "archive" });
     const components = [];

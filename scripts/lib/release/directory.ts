@@ -11,6 +11,7 @@ import type { Artifact } from "./part.ts";
 import { sbomName, sbomText } from "./sbom.ts";
 
 export const contentsName = "CONTENTS.md";
+const resultsName = "test-results.json";
 
 export type Label = {
   readonly version: string;
@@ -19,6 +20,7 @@ export type Label = {
   readonly objections: readonly string[];
   /** Each check that no machine could run, with the reason. */
   readonly notRun: readonly string[];
+  readonly results: Readonly<Record<string, unknown>>;
 };
 
 /** The mark is in each file's name, because files get copied without their list of contents. Pure. */
@@ -49,7 +51,7 @@ function contentsText(label: Label, files: readonly (Artifact & { readonly bytes
   const standing =
     objections.length === 0
       ? [
-          `This release was made from commit ${commit}. Every check has passed${exception}. The checks of CI ran on exactly these sources, but a longer one may have run before a fix to another feature or to shared code. \`tests/verdicts/${version}.json\` in that commit has each result, and shows which checks had failed on the same sources before they passed.`,
+          `This release was made from commit ${commit}. Every check has passed${exception}. \`${resultsName}\` has each result, and shows which checks had failed on the same sources before they passed.`,
         ]
       : [
           `**Don't use this release in production.** It was made from commit ${commit} with \`--unverified\`.`,
@@ -96,6 +98,7 @@ async function describe(directory: string, label: Label, artifacts: readonly Art
     files.push({ ...artifact, file, bytes: (await stat(file)).size });
   }
   await writeFile(path.join(directory, contentsName), contentsText(label, files));
+  await writeFile(path.join(directory, resultsName), `${JSON.stringify(label.results, null, 2)}\n`);
   const components = artifacts.flatMap((each) => each.components ?? []);
   await writeFile(path.join(directory, sbomName), sbomText(label.version, label.commit, components));
   const lines = [];

@@ -12,7 +12,7 @@ export type ImportOptions = Pick<WorkbenchOptions, "beforeStep" | "limits"> & {
   readonly wish?: Partial<ImportSpec>;
 };
 
-/** Only the suite "imports" has time for it. */
+/** Only the slow size of a test has time for it. */
 export function longTest(name: string, work: (t: Test) => Promise<void>): void {
   if (process.env["QUORATE_ALL_IMPORTS"] !== undefined) {
     void test(name, work);

@@ -99,7 +99,7 @@ async function ensurePlanned(
     throw commonErrors.error(
       "build_failed",
       `PostgreSQL ${plan.key} is not in ${cacheRoot()}, and a test doesn't compile it (${noBuildVariable} is set). ` +
-        "Name it in the needs of the test's suite (scripts/lib/suites.ts), or run: " +
+        'Name it in the first line of the test, such as "// needs: postgres", or run: ' +
         `npm run build:postgres -- --major ${release.major} --variant ${variant} --flavour ${flavour}`,
     );
   }
