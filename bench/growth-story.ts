@@ -1,6 +1,6 @@
 /**
  * A database in the production layout grows unattended from one shard to four, under load, while leaders are killed and
- * migrations run. `npm run bench -- growth` prints the figures, and tests/long/automatic-growth.ts judges the outcome.
+ * migrations run. `npm run bench -- growth` prints the figures, and tests/long/automatic-growth.slow.test.ts judges the outcome.
  */
 
 import { readFileSync } from "node:fs";

@@ -1,4 +1,4 @@
-/** `npm test -- --suite loop --rounds N --seed S …`: failover after failover, with everything compared after each. */
+/** `npx node regress/loop.ts --rounds N --seed S …`: failover after failover, with everything compared after each. */
 
 import { messageOf } from "@quorate/common";
 import type { Variant } from "@quorate/config/programs/postgres/plan.ts";

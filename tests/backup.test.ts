@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Backups end to end: made without a command, restored over several terms, without what the quorum never had; and a
  * node that lost its disk.

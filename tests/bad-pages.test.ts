@@ -1,3 +1,4 @@
+// needs: postgres
 /** A page that fails its checksum: the alarm, the leader's handover, the rebuild, and when nothing must be done. */
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Making bundles from source directories, Debian packages, bundle files and names. Nothing is downloaded. */
 import { existsSync } from "node:fs";
 import { cp, mkdir, mkdtemp, readdir, readFile, rm, symlink, writeFile } from "node:fs/promises";

@@ -1,4 +1,5 @@
-/** New settings of company logins are tried first, and a revoked person loses access. tests/long/logins.ts has LDAP and shards. */
+// needs: postgres
+/** New settings of company logins are tried first, and a revoked person loses access. tests/long/logins.slow.test.ts has LDAP and shards. */
 import { X509Certificate } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import path from "node:path";

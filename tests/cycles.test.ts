@@ -1,3 +1,4 @@
+// needs: nothing
 /** No import cycle spans two folders. Imports of types count, too: the linter sees only cycles at run time. */
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";

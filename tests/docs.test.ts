@@ -1,3 +1,4 @@
+// needs: nothing
 /** The documentation as a whole: its links lead somewhere, its references agree with the code, and the changelog stays readable. */
 import { execFileSync } from "node:child_process";
 import { existsSync, readdirSync, readFileSync } from "node:fs";

@@ -1,3 +1,4 @@
+// needs: nothing
 /** The image's scripts take the volume of the first release's image. */
 import { once } from "node:events";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";

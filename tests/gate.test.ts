@@ -1,3 +1,4 @@
+// needs: nothing
 /** CI covers every invariant and every harm on real servers, and each test says what it needs. */
 import { existsSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
@@ -99,11 +100,10 @@ test("a test that uses another build says so", async (t) => {
     ["earlier-release", /\bensureRelease\(/],
   ] as const;
   for (const [need, sign] of signs) {
-    const lacking = tests.filter(
-      ({ name, needs }) => sign.test(read(name)) && !needs.some((each) => each.startsWith(need)),
-    );
+    const having = tests.filter(({ needs }) => needs.some((each) => each.startsWith(need)));
+    const files = new Set(having.map(({ name }) => casesOf(name)));
     t.same(
-      lacking.map(({ name }) => name),
+      tests.map(({ name }) => casesOf(name)).filter((file) => !files.has(file) && sign.test(read(file))),
       [],
       `// needs: ${need}`,
     );

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Reads on followers through the gateway. Each level has its control: where the guard is off, the same read is stale.
  */

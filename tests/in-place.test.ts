@@ -1,4 +1,5 @@
-/** The short form. `npm test -- --suite in-place` has machines, refusals and backups; `npm test -- --suite in-place-interrupted` has kills. */
+// needs: postgres, other-majors
+/** The short form. `npm test -- tests/in-place/machines.slow.test.ts` has machines, refusals and backups; `npm test -- tests/in-place/interrupted.slow.test.ts` has kills. */
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
 import { ask, inPlace, judge, killNodes, runCommand, startWriter } from "./lib/in-place.ts";

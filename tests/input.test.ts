@@ -1,3 +1,4 @@
+// needs: postgres
 /** What Quorate reads of people's input means what it means to PostgreSQL. */
 import path from "node:path";
 import { formatMoment, parseDuration, parseMoment, parseSize, run } from "@quorate/common";

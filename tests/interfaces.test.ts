@@ -1,3 +1,4 @@
+// needs: time
 /** This tree has its own version, and reads the files that earlier releases have stored. */
 import { cpSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** kill -9 of the leader's Postgres, alone and together with its sidecar, under load. */
 import { isAlive, poll } from "@quorate/common";
 import t, { type Test } from "tap";

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * A program that streams logical changes (failover slot) goes on at every next leader: nothing is missing, and what comes
  * again is the end of what it had already got. Also when an ex-leader comes back with the slot that it made itself.

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * A node that lost its disk comes back under its old id, and has forgotten what it promised and acknowledged. It streams,
  * but counts only once the ruleset names its new life. The control switches that off and loses an acknowledged commit.

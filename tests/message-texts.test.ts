@@ -1,3 +1,4 @@
+// needs: postgres
 /** Messages can be reworded without changing what any program does, except those that are marked as frozen. */
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";

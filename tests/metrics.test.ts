@@ -1,3 +1,4 @@
+// needs: postgres
 /** Names of metrics are an interface: each is in the docs, and what the docs name exists. */
 import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";

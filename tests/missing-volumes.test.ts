@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Two of three nodes come up without a volume. Nothing is lost, and nobody makes it so: what is there stays until the
  * volumes are back, and then the cluster goes on by itself with the data that it had. Where it can't, an operator can.

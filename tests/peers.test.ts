@@ -1,3 +1,4 @@
+// needs: nothing
 /** Code for a running peer is marked with that peer's release, and is deleted when the peer is too old (docs/internals/compatibility.md). */
 import { run } from "@quorate/common";
 import { isTooOld, oldestPeer } from "@quorate/common/upgrade-window.ts";

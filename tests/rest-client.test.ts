@@ -1,4 +1,5 @@
-/** The short form of `npm test -- --suite judge-rest`: Supabase's client through a real gateway. */
+// needs: postgres
+/** The short form of `npx node tests/rest/judge.ts`: Supabase's client through a real gateway. */
 import { readFileSync } from "node:fs";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { PostgrestClient } from "@supabase/postgrest-js";

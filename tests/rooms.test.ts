@@ -1,3 +1,4 @@
+// needs: nothing
 /**
  * Who imports whom: the column "may use" of ARCHITECTURE.md, compared with the imports between the rooms, and the
  * order of the sharding code's folders in quorate.h, compared with what their C files use.

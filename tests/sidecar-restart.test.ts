@@ -1,3 +1,4 @@
+// needs: postgres
 /** A sidecar that restarts, as in an upgrade, leaves its gateway's clients to the next gateway. */
 import { poll } from "@quorate/common";
 import { grpcAddress } from "@quorate/control/deployment/observe.ts";

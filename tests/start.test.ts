@@ -1,6 +1,7 @@
+// needs: postgres
 /**
  * `npm start`, and what the README and the start pages tell to type next. Only ports are changed.
- * tests/machines.test.ts types the commands for three machines.
+ * tests/machines.slow.test.ts types the commands for three machines.
  */
 import { freePort, run } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A planned change of the leader, and the stop and start of the whole cluster. */
 
 import { quorate } from "@quorate/lab/clusters/cluster.ts";

@@ -1,3 +1,4 @@
+// needs: nothing
 /** The rules of the repository, as tests: what a reviewer would otherwise have to remember. */
 
 import { execFileSync } from "node:child_process";
@@ -82,7 +83,7 @@ test("the scripts, tests and benchmarks that pages and messages name exist", asy
     [],
   );
   t.same(
-    named(/(?:npm test --|npx node)(?: --[a-z]+)* ([a-z-]+\/[\w./{},-]*[a-z])/g).filter(
+    named(/(?:npm test --|npx node)(?: --[a-z]+)* ([a-z-]{2,}\/[\w./{},-]*[a-z])/g).filter(
       (name) => globSync(name, { cwd: repoRoot }).length === 0,
     ),
     [],

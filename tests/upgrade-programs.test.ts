@@ -1,3 +1,4 @@
+// needs: postgres, earlier-release, alone
 /**
  * The programs of upgrade-programs/ give the same results before and after an upgrade. Each release stores their objects
  * and prints their addresses, and then this one starts on its data. The gate takes the last release, the suite

@@ -1,6 +1,7 @@
+// needs: time
 /**
  * Every way to a rolling upgrade over too large a step is refused. The old nodes are stand-ins that only tell their
- * release; the suite "upgrade-long" does the same with the real releases. The operator's test is in operator/test/.
+ * release; upgrade-every-step.slow.test.ts does the same with the real releases. The operator's test is in operator/test/.
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";

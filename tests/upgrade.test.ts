@@ -1,6 +1,7 @@
+// needs: postgres, earlier-release, alone
 /**
  * Three machines that the last release has made, with its own PostgreSQL and SQL, get this one from npm's tarball.
- * The suite "upgrade-long" also goes back and forward again, and upgrades every older release with a stop.
+ * Its slow size also goes back and forward again, and upgrades every older release with a stop.
  */
 import path from "node:path";
 import { messageOf, poll, run } from "@quorate/common";
@@ -203,7 +204,8 @@ async function recoverAlone(test: Test, from: Release): Promise<void> {
 }
 
 for (const from of releases.filter((each) => each !== firstRelease && each !== lastRelease)) {
-  const skip = ((!everything && 'only in the suite "upgrade-long"') || (await whyNoRelease(from))) ?? false;
+  const skip =
+    ((!everything && "only in upgrade-every-step.slow.test.ts") || (await whyNoRelease(from))) ?? false;
   t.test(`machines of release ${from.version} need a stop`, { skip }, (test) => withStop(test, from));
   t.test(`the last machine of release ${from.version} goes on alone`, { skip }, (test) =>
     recoverAlone(test, from),
@@ -263,7 +265,7 @@ async function restores(test: Test, from: Release, shards: number): Promise<void
 
 for (const from of releases) {
   const skip =
-    (!everything && 'only in the suite "upgrade-long"') ||
+    (!everything && "only in upgrade-every-step.slow.test.ts") ||
     (from === firstRelease && chosenMajor() !== 18 && "it has only PostgreSQL 18") ||
     ((await whyNoRelease(from)) ?? false);
   t.test(`a backup of release ${from.commit}`, { skip }, (test) => restores(test, from, 1));
@@ -274,7 +276,7 @@ for (const from of releases) {
 
 // It has only local clusters, and only PostgreSQL 18.
 const whyNotFirst =
-  (!everything && 'only in the suite "upgrade-long"') ||
+  (!everything && "only in upgrade-every-step.slow.test.ts") ||
   (chosenMajor() !== 18 && "it has only PostgreSQL 18") ||
   (await whyNoRelease(firstRelease));
 t.test("from the first release", { skip: whyNotFirst ?? false }, async (test) => {

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A cluster that has its data gets a leader: by itself if PostgreSQL only refuses sessions, else by one command. */
 import { poll } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";

@@ -1,3 +1,4 @@
+// needs: time
 /** The cached bundle: it runs the same program as the sources, and never an older one. */
 import { spawnSync } from "node:child_process";
 import * as fs from "node:fs";

@@ -1,3 +1,4 @@
+// needs: time
 /**
  * Every verb of the command line, by walking the tree of commands: it explains itself with an example, speaks JSON, and
  * docs/cli.md lists it. Examples use options that exist.

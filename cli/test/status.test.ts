@@ -1,3 +1,4 @@
+// needs: postgres
 /** `quorate status` of a cluster that has its files, but no process. */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

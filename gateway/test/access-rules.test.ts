@@ -1,3 +1,4 @@
+// needs: nothing
 /** Which access rule counts for whom. Without servers. */
 import t from "tap";
 import { readNetwork } from "../src/config/address.ts";

@@ -1,3 +1,4 @@
+// needs: nothing
 import t from "tap";
 import { formatLsn, parseLsn } from "../src/backend/position.ts";
 import {

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The server's log tells for which client a process has worked, and the gateway's log has that client's login. */
 import { readFile } from "node:fs/promises";
 import type { Socket } from "node:net";

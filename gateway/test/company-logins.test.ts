@@ -1,4 +1,5 @@
-/** Company logins up to the verdict, without PostgreSQL. tests/long/logins.ts has the server's side, and a real directory. */
+// needs: postgres
+/** Company logins up to the verdict, without PostgreSQL. tests/long/logins.slow.test.ts has the server's side, and a real directory. */
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { type AddressInfo, createServer, type Socket } from "node:net";

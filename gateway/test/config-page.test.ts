@@ -1,3 +1,4 @@
+// needs: nothing
 /** docs/gateway-config.md: its example has every setting with its default, and its table explains each. */
 import { readFileSync } from "node:fs";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";

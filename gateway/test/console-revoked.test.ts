@@ -1,3 +1,4 @@
+// needs: postgres
 import { once } from "node:events";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";

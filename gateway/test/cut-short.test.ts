@@ -1,3 +1,4 @@
+// needs: postgres
 /** What is made again when a server goes, and what is told: all cases, by the rule that nothing is done twice. */
 import { readFileSync, writeFileSync } from "node:fs";
 import { wireError } from "@quorate/wire/errors.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** How clients are sent to the process that takes over. */
 import { deserialize } from "node:v8";
 import { poll } from "@quorate/common";

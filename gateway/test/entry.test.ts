@@ -1,3 +1,4 @@
+// needs: postgres
 /** Who may log in from where: proxies that name their clients, the gateway's rules, and the server's own. */
 import { execFileSync } from "node:child_process";
 import { lookupService } from "node:dns/promises";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The gateway's side of docs/internals/shard-protocol.md. regress/test/gateway-protocol.test.ts has the shard's side. */
 import { globSync, readFileSync } from "node:fs";
 import { join } from "node:path";

@@ -1,3 +1,4 @@
+// needs: nothing
 import t from "tap";
 import { Facts } from "../src/facts/facts.ts";
 import { fleetLimits } from "../src/facts/large-texts.ts";

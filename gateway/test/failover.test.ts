@@ -1,3 +1,4 @@
+// needs: postgres
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";

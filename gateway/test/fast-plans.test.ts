@@ -1,3 +1,4 @@
+// needs: postgres
 /** Which statements may take the fast path, and which requests do. No server is needed. */
 
 import { mapFromJson } from "@quorate/sharding";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What the programs that read a change feed send besides START_REPLICATION, on two raw shards. */
 import path from "node:path";
 import { codeOf, poll, run } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The gateway's part of a change feed, in front of fake shards. services/materializer/test/feed.test.ts has real ones. */
 import { poll } from "@quorate/common";
 import { formatLsn, type Lsn, parseLsn, pgoutput } from "@quorate/sharding/feed/index.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What counts as the same query, and that no constant can be read. */
 import { Random } from "@quorate/lab/random.ts";
 import t from "tap";

@@ -1,3 +1,4 @@
+// needs: nothing
 import { FleetMap, type Tenant } from "@quorate/config/fleet-map.ts";
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";

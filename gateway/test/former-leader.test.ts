@@ -1,3 +1,4 @@
+// needs: postgres
 import { poll } from "@quorate/common";
 import { stockCluster } from "@quorate/lab/servers/stock.ts";
 import t from "tap";

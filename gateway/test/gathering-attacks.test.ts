@@ -1,3 +1,4 @@
+// needs: postgres
 /** Pieces have rows that views and policies hide. No client gets at them, and a failed statement leaves nothing behind. */
 import { test } from "tap";
 import { Clients } from "../src/cluster/clients.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Statements that need rows of several shards are answered, message by message, as one PostgreSQL answers them. */
 import { codeOf, poll } from "@quorate/common";
 import { test } from "tap";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What one client leaves on a connection, or in the pool, must not reach the next one. */
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * State that a statement's text doesn't show: triggers, views, operators and functions that leave settings, temporary
  * tables, locks, channels, plans, cursors or a role behind. With the extension on the server nothing of it reaches

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * A server connection is lost after the commit, before its answer. What only reads is made again; what writes, though
  * its text doesn't show it, is not.

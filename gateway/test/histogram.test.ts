@@ -1,3 +1,4 @@
+// needs: postgres
 import t from "tap";
 import { Histogram } from "../src/stats/histogram.ts";
 

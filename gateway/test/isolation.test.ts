@@ -1,3 +1,4 @@
+// needs: postgres
 /** Hermitage's anomalies with their two rows on two shards, beside one PostgreSQL. It checks the table in docs/isolation.md. */
 import { readFileSync } from "node:fs";
 import { codeOf, poll } from "@quorate/common";

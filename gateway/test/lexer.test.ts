@@ -1,3 +1,4 @@
+// needs: nothing
 import t from "tap";
 import { quickLook } from "../src/facts/lexer.ts";
 import { WordSet } from "../src/facts/words.ts";

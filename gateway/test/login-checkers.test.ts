@@ -1,3 +1,4 @@
+// needs: postgres
 /** What a gateway sends to a directory or an issuer, and that no fault in doing so reaches the gateway itself. */
 import { once } from "node:events";
 import { readFileSync } from "node:fs";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A long text costs linear work, and the longest ones aren't gathered at all. */
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** How names and addresses are read. */
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { startup } from "@quorate/wire/build.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Shares of a node's connections in the memory that workers share, and when they are asked for anew. */
 import t from "tap";
 import { isDue, withHeadroom } from "../src/budget/leases.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What a worker tells about the failures of its clients, and what it keeps to itself. */
 import { message } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A write that was cut short while it ran is repeated only if it can't have done anything outside of its database. */
 import { codeOf, poll } from "@quorate/common";
 import { expectOk } from "@quorate/lab/servers/cluster.ts";

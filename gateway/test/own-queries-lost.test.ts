@@ -1,3 +1,4 @@
+// needs: postgres
 /** No request takes down more than two leaders, also if they go down in the gateway's own queries for it. */
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t, { type Test } from "tap";

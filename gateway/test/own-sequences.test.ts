@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * currval() and lastval() show what the client has drawn itself, or nothing: also where no text shows the draw or the
  * call, and also on servers without the extension.

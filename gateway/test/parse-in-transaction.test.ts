@@ -1,3 +1,4 @@
+// needs: postgres
 /** A text that is parsed twice in one transaction means what the settings say at each time. */
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";

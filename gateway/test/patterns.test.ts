@@ -1,3 +1,4 @@
+// needs: postgres
 /** A text that differs from an earlier one only in its constants is known; no other one is taken for it. */
 import { Random } from "@quorate/lab/random.ts";
 import t from "tap";

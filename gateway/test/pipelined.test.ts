@@ -1,3 +1,4 @@
+// needs: postgres
 /** Requests that are sent before the one in front of them is answered: by drivers that reset, and around lost servers. */
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";

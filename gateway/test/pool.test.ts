@@ -1,3 +1,4 @@
+// needs: nothing
 import { message } from "@quorate/wire/build.ts";
 import t from "tap";
 import type { Connection } from "../src/backend/connection.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Addresses, networks, and the header by which a proxy names its client; without sockets. */
 import { BlockList, SocketAddress } from "node:net";
 import { Random } from "@quorate/lab/random.ts";

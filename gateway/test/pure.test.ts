@@ -1,3 +1,4 @@
+// needs: nothing
 import { Random } from "@quorate/lab/random.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import * as fc from "fast-check";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A request's answer is lost with its connection or its leader, and the client still learns what has happened. */
 import { poll } from "@quorate/common";
 import type { Server } from "@quorate/lab/servers/cluster.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A URL in the place of the secret: its keys are fetched, and it never signs. */
 import { once } from "node:events";
 import { createServer } from "node:http";

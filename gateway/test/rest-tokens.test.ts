@@ -1,3 +1,4 @@
+// needs: postgres
 import { exportJWK, exportSPKI, generateKeyPair, SignJWT, UnsecuredJWT } from "jose";
 import { test } from "tap";
 import { Tokens } from "../src/rest/tokens.ts";

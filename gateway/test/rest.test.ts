@@ -1,3 +1,4 @@
+// needs: postgres
 /** REST in front of one server: who sees what, bounds, the schema, and restarts. */
 import { once } from "node:events";
 import http from "node:http";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The order in which the addon gives receive buffers back to the kernel. */
 import { execFileSync } from "node:child_process";
 import path from "node:path";

@@ -1,3 +1,4 @@
+// needs: postgres
 import path from "node:path";
 import { findOsUser, run } from "@quorate/common";
 import t from "tap";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** REPEATABLE READ and SERIALIZABLE transactions that reach further shards after their first query (S4, S9). */
 import { randomUUID } from "node:crypto";
 import { codeOf, poll } from "@quorate/common";

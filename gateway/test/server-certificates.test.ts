@@ -1,3 +1,4 @@
+// needs: postgres
 /** Both transports accept and refuse the same servers, and send nothing to one that they refuse. */
 import { execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Lines of pg_hba.conf whose meaning has to be found out: regular expressions, roles, host names, included files. */
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";

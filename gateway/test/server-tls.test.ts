@@ -1,3 +1,4 @@
+// needs: postgres
 /** TLS towards a server; the server is another gateway here. */
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Random programs of several clients, run on direct connections and through the gateway with fewer server connections
  * than clients: every answer must be the same, message by message. GATEWAY_FUZZ_PROGRAMS runs more of them,

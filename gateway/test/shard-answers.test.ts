@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Answers that depend on what another shard has: the order of rows for triggers, rows that are apart from their parents
  * for a while, and a unique value that changes its shard. One plain server is the oracle.

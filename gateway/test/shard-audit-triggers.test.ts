@@ -1,3 +1,4 @@
+// needs: postgres
 /** What the triggers of audit tables and STABLE functions see of a write on other shards. One plain server is the oracle. */
 import { test } from "tap";
 import { logged, note, trigger } from "./lib/logging-triggers.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Programs that compare xmin with an id or a snapshot, and ids in the places that have no plan. */
 import { codeOf } from "@quorate/common";
 import { test } from "tap";

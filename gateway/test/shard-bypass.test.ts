@@ -1,3 +1,4 @@
+// needs: postgres
 /** Who bypasses the gateway never takes one shard for the whole: sessions, tools, logical decoding and subscriptions. */
 import path from "node:path";
 import { poll, run } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Calls with other roles, full pools, timeouts, deadlocks and lost shards. */
 import { sleep } from "@quorate/common";
 import { gatewayKey, gatewayKeyHash } from "@quorate/config/gateway-key.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Functions and triggers that use rows of other shards, without declarations, compared with one server. */
 import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * A read that shows a write also shows what the writer had learned on other shards (S4), in whichever way it has learned
  * it. Each case stops a reader after it has been on the cause's shard, and commits the cause and its effect meanwhile.

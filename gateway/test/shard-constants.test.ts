@@ -1,3 +1,4 @@
+// needs: postgres
 /** statement_timestamp() and the subqueries of VALUES have one value in a write over several shards. */
 import { test } from "tap";
 import { wire } from "./lib/raw-client.ts";

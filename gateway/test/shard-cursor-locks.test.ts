@@ -1,3 +1,4 @@
+// needs: postgres
 /** Cursors, portals and loops over several shards lock their rows when they are fetched, as one server does. */
 import { poll } from "@quorate/common";
 import pg from "pg";

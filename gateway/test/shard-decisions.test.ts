@@ -1,3 +1,4 @@
+// needs: nothing
 /** The rules for joining and retrying, which the general path and the fast path share. */
 import { test } from "tap";
 import { failure } from "../src/shards/connections/messages.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 import t from "tap";
 import { fn, mixIn, startAccounts, state, tenants } from "./lib/accounts.ts";
 import { bound } from "./lib/twins.ts";

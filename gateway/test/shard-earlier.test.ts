@@ -1,3 +1,4 @@
+// needs: postgres
 /** Helpers of declared code work where they are right, and what releases 0.1 and 0.2 have stored keeps its meaning. */
 import { codeOf } from "@quorate/common";
 import { dropMapSql, loadMapSql, mapObstaclesSql, saveMapSql } from "@quorate/sharding/sql/shard-map-copy.ts";

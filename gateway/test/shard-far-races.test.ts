@@ -1,3 +1,4 @@
+// needs: postgres
 /** A far foreign key leaves no orphan when a child and the delete of its parent race, at any isolation level. */
 import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";

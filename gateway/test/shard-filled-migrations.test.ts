@@ -1,3 +1,4 @@
+// needs: postgres
 /** Migrations of tables that have rows, and writes that mix reference and sharded tables, compared with one server. */
 import { poll } from "@quorate/common";
 import t, { type Test } from "tap";

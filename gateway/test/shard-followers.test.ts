@@ -1,3 +1,4 @@
+// needs: postgres
 /** A read on a follower, at the levels `current` and `session`, shows the whole of a commit that its client has seen (S8). */
 import { poll } from "@quorate/common";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";

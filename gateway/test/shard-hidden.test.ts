@@ -1,3 +1,4 @@
+// needs: postgres
 /** What a gateway can't see in a statement's text gives the answer of one server, or an error. */
 import { codeOf } from "@quorate/common";
 import type pg from "pg";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A row's key changes, and the rows that follow it move along. Compared with one server. */
 import { poll } from "@quorate/common";
 import type pg from "pg";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A REPEATABLE READ transaction never sees a later commit on a shard that it reaches after its first query. */
 import { codeOf } from "@quorate/common";
 import type pg from "pg";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The forms of statements that query builders and ORMs generate, and that their users can't change. */
 import t from "tap";
 import { bound, startTwins } from "./lib/twins.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 import t from "tap";
 import { fn, startAccounts } from "./lib/accounts.ts";
 import { startShards } from "./lib/shards.ts";

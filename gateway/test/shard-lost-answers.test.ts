@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * A statement on a shard waits for an answer that the gateway can't deliver, as when the leader changes. The gateway
  * cancels it. Its client must get an error that applications retry, and not that of a cancel request which it never sent.

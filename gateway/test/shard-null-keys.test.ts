@@ -1,3 +1,4 @@
+// needs: postgres
 /** Keys and parents that may be null. Compared with one server. */
 import { test } from "tap";
 import { wire } from "./lib/raw-client.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Row versions, transaction ids, snapshots and ordered ids on three shards, beside one plain server. */
 import { codeOf } from "@quorate/common";
 import type pg from "pg";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A statement over shards takes effect once and in its own order, or not at all. One plain server is the oracle. */
 import { poll } from "@quorate/common";
 import { type Test, test } from "tap";

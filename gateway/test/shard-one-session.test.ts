@@ -1,3 +1,4 @@
+// needs: postgres
 /** Code on every shard sees one session: its temporary objects, its backend and its call stack. */
 import { readFileSync } from "node:fs";
 import { builtInNamed } from "@quorate/sharding/built-ins.ts";

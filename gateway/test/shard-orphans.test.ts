@@ -1,3 +1,4 @@
+// needs: postgres
 /** A loader that has switched off the checks of foreign keys may commit rows before their parents. */
 import { codeOf } from "@quorate/common";
 import { test } from "tap";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Logins and work for the tenants of one shard while another one hangs or is down, and what keeps a request on one shard. */
 import { descendants, poll, sendSignal } from "@quorate/common";
 import type pg from "pg";

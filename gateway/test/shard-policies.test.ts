@@ -1,3 +1,4 @@
+// needs: postgres
 /** Statements that row-level security routes, and writes through views. One plain server is the oracle. */
 import { type Test, test } from "tap";
 import { wire } from "./lib/raw-client.ts";

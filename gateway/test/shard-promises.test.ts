@@ -1,3 +1,4 @@
+// needs: postgres
 /** What a shard can't answer from its own rows is an error, and a STABLE function has its statement's snapshot. */
 import { readFileSync } from "node:fs";
 import { codeOf, poll } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Row locks over all shards, as job queues take them. Each story runs on three shards and on one plain server. */
 import { poll } from "@quorate/common";
 import pg from "pg";

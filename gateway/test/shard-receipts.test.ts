@@ -1,3 +1,4 @@
+// needs: postgres
 /** The answer to a commit on shards is lost with its connection, and the client still gets it. */
 import t from "tap";
 import { Connection } from "../src/backend/connection.ts";

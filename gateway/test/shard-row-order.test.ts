@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Writes whose rows no trigger of ours can follow one by one: COPY, partitions, a write in WITH, and a replica's session.
  * One plain server is the oracle.

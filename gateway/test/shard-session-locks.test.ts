@@ -1,3 +1,4 @@
+// needs: postgres
 /** Session-level advisory locks outlive a rollback, so a statement that the gateway repeats must not change them twice. */
 import t from "tap";
 import { bound, startTwins } from "./lib/twins.ts";

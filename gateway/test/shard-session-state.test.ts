@@ -1,3 +1,4 @@
+// needs: postgres
 import t from "tap";
 import { fn, startAccounts, tenants } from "./lib/accounts.ts";
 import { bound } from "./lib/twins.ts";

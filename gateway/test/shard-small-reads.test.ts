@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Sorted rows and totals that the gateway merges, also on its fast path, and the plans and reads that shards keep, give the
  * answers of one server.

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Where undeclared functions start, what that saves, and that the answers stay those of one server. */
 import { poll } from "@quorate/common";
 import { ask, startRest } from "@quorate/lab/servers/rest.ts";

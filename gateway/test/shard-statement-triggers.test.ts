@@ -1,3 +1,4 @@
+// needs: postgres
 /** Statement triggers and transition tables in writes over several shards. One plain server is the oracle. */
 import { test } from "tap";
 import { Tally } from "../src/stats/tally.ts";

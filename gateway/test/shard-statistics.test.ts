@@ -1,3 +1,4 @@
+// needs: postgres
 /** Through a gateway, PostgreSQL's statistics views describe all shards. */
 import { descendants, poll, sendSignal } from "@quorate/common";
 import { test } from "tap";

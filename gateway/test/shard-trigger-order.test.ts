@@ -1,3 +1,4 @@
+// needs: postgres
 /** Triggers and the actions of foreign keys, when their rows are on several shards. One plain server is the oracle. */
 import { type Test, test } from "tap";
 import { failure } from "../src/shards/connections/messages.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Triggers can't tell that shards run one statement in several steps: on copies, in parts, in runs and in turns. One plain server is the oracle. */
 import { test } from "tap";
 import { logged, note, trigger } from "./lib/logging-triggers.ts";

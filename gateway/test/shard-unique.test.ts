@@ -1,3 +1,4 @@
+// needs: postgres
 /** Unique indexes without the key: the answers of one server, whichever shards the rows are on. */
 import { poll } from "@quorate/common";
 import { message } from "@quorate/wire/build.ts";

@@ -1,6 +1,7 @@
+// needs: postgres
 /**
  * Who has seen a part of a commit sees all of it (S8), and unique values hold in every snapshot (S6). Each case stops a
- * commit or a reader at the worst moment; tests/shards/histories.ts does that at random.
+ * commit or a reader at the worst moment; tests/shards/histories.slow.test.ts does that at random.
  */
 import { once } from "node:events";
 import { codeOf, poll } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Writes whose triggers or foreign keys need other shards give the rows and the errors of one server. */
 import { test } from "tap";
 import { wire } from "./lib/raw-client.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A sharded database answers, message by message, as one PostgreSQL with all rows does. */
 import { since18 } from "@quorate/lab/version.ts";
 import { test } from "tap";

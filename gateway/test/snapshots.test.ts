@@ -1,3 +1,4 @@
+// needs: postgres
 /** Through a gateway, a read of several shards sees each distributed transaction wholly or not at all (S4). */
 import path from "node:path";
 import { codeOf, poll, run } from "@quorate/common";

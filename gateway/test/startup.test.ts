@@ -1,3 +1,4 @@
+// needs: postgres
 /** Startup packets are remembered, and cancel keys found, by their bytes. */
 
 import { startup } from "@quorate/wire/build.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
 import t from "tap";
 import { emptyTable, statusSeen, streamLost, viewOf } from "../src/route/leader-table.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 import { once } from "node:events";
 import net from "node:net";
 import tls from "node:tls";

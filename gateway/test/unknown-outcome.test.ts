@@ -1,3 +1,4 @@
+// needs: postgres
 /** A read with a hidden write is committed, and its server is lost: no error says that nothing was done. */
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";

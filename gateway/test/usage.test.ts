@@ -1,3 +1,4 @@
+// needs: postgres
 /** What a worker reports of its statements and tenants. The shards are fakes, so no server is needed. */
 import { percentileMs, type Usage, type UsageReport, usageReportSchema } from "@quorate/proto/query-usage.ts";
 import { keyReader } from "@quorate/sharding";

@@ -1,3 +1,4 @@
+// needs: time
 import assert from "node:assert";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";

@@ -1,3 +1,4 @@
+// needs: time
 /** The reconciler, with Kubernetes and the sidecars faked, beside nodes of a release that is too old. */
 import { createLogger, poll } from "@quorate/common";
 import { newSecrets } from "@quorate/control/providers/machines/init.ts";

@@ -1,4 +1,4 @@
-/** Real orchestrators and maps of 30 hosts, with clusters in memory. `npm test -- --suite fleet-sim` has 10,000 of them. */
+/** Real orchestrators and maps of 30 hosts, with clusters in memory. `npm test -- orchestrator/test/fleet-large.slow.test.ts` has 10,000 of them. */
 import { createLogger, poll } from "@quorate/common";
 import { FleetMap, type Tenant } from "@quorate/config/fleet-map.ts";
 import { rulesetFor } from "@quorate/config/policy-text.ts";

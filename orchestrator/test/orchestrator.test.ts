@@ -1,3 +1,4 @@
+// needs: time
 import { createLogger, poll } from "@quorate/common";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { coordinatorId, defaultDetectorOptions, formatRuleset } from "@quorate/consensus";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Old leaders, late orders, two coordinators: with the control on stock where stock has something like it. */
 
 import { begun, kinds, patienceMs, showsRows, trio } from "@quorate/lab/servers/anomaly.ts";

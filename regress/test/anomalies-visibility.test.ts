@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * What is shown before it is durable. Each anomaly twice with the same steps: our servers don't have it, stock
  * synchronous replication has it (that is the control: the steps do provoke it).

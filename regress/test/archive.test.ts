@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * A segment goes into the archive when the record with which it ends is committed as a whole: members confirm bytes, and a
  * timeline may end before a record of which the quorum has only the beginning.

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Followers get in batches what no commit waits for (patch 0089). */
 import { readFileSync } from "node:fs";
 import { type Cluster, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";

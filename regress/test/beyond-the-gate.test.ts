@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * What a leader without its quorum may leave behind besides data pages (docs/internals/beyond-the-gate.md): numbers that its
  * successor uses again, files that no LSN guards, clients that were told something.

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What the leader's own bookkeeping of commits (pg_xact, pg_commit_ts) shows while one of them waits for the quorum. */
 
 import { cutOff, quiet } from "@quorate/lab/servers/dropped-tail.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Replay waits for a reader, and then the quorum comes to need the startup process. Nothing may keep it waiting. */
 import { readFileSync } from "node:fs";
 import { constants } from "node:os";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The control socket, command by command, on a server without a sidecar. */
 import { stat } from "node:fs/promises";
 import { poll } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The servers' clock is days ahead, and is then set back. No timer may wait until the wrong time has come again. */
 import { rm, symlink } from "node:fs/promises";
 import path from "node:path";

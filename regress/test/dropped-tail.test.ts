@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * What a tail that the quorum never had leaves on its author's disk, and what becomes of it when the next leader gives
  * the same numbers (transaction IDs, file numbers) to others.

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Members flush WAL at the same time as their leader, so they may hold more than its disk (patch 0080). */
 
 import { readFile, truncate } from "node:fs/promises";

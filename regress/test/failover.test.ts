@@ -1,3 +1,4 @@
+// needs: postgres
 /** One leader after another, by hand: what was acknowledged stays, what missed the quorum goes, rules are never broken. */
 
 import { expectOk, type Server } from "@quorate/lab/servers/cluster.ts";

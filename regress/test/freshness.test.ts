@@ -1,3 +1,4 @@
+// needs: postgres
 /** A follower counts the age of what it shows from when the leader spoke, not from when it was heard. */
 import { mkdir } from "node:fs/promises";
 import { connect, createServer, type Socket } from "node:net";

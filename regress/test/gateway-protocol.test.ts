@@ -1,3 +1,4 @@
+// needs: postgres
 /** The shard's side of docs/internals/shard-protocol.md: a real server sends what the gateway's test reads. */
 import { readFileSync } from "node:fs";
 import { poll } from "@quorate/common";

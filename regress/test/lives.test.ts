@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * A node's name isn't a machine: one that was replaced is switched on again, a disk is copied, or set back to an older
  * state. None of them may stand in for the node that counts.

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What a repair may build on: where a follower's log ends, and who has asked the leader for log that is gone. */
 import { open } from "node:fs/promises";
 import path from "node:path";

@@ -1,4 +1,5 @@
-/** The short form of `npm test -- --suite loop`; with power cuts where the machine lets us. */
+// needs: postgres
+/** The short form of `npx node regress/loop.ts`; with power cuts where the machine lets us. */
 import { test } from "tap";
 import { runLoop } from "../lib/failover-loop.ts";
 

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Whoever reads the log without being in the quorum gets only what is committed, and can rely on it. */
 import { readdirSync } from "node:fs";
 import path from "node:path";

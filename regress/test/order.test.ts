@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * No long fork: leader and followers show commits in the same order (a checker over concurrent readers on all nodes),
  * and soon: what a leader has acknowledged is applied on all followers within 50 ms, on an idle one too.

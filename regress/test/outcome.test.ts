@@ -1,3 +1,4 @@
+// needs: postgres
 /** A request that is ended from outside: did it leave anything behind? (extension/src/clients/outcome.c) */
 import { poll } from "@quorate/common";
 import { expectOk, makeCluster } from "@quorate/lab/servers/cluster.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Why pages wait for the quorum, too: a leader without one goes on with updates, an index, a checkpoint, evictions. It
  * dies, another one leads, it comes back. With the gate off (a developer's setting) it isn't the same any more.

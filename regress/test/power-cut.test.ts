@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * All nodes lose their power at once. With fsync everything acknowledged is there afterwards; the control, without,
  * shows that the cut does take away what was not fsynced. Needs root, for file systems of its own.

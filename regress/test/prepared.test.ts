@@ -1,3 +1,4 @@
+// needs: postgres
 /** Prepared transactions whose state file is newer than the checkpoint from which a crashed server begins. */
 import { copyFile, readdir } from "node:fs/promises";
 import path from "node:path";

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Two rivals for one unique value may see each other's rows again and again. One server has no deadlock then, so neither may
  * be listed as waiting for the other. The test plays the gateway.

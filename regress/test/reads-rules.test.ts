@@ -1,3 +1,4 @@
+// needs: postgres
 /** Proof of leadership under rules that change: what proved it once says nothing about later. */
 
 import { expectOk, makeCluster } from "@quorate/lab/servers/cluster.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Reads that need proof: a leader that was paused or isolated answers nothing out of date, a follower knows how old
  * its contents are. Clocks of one machine, so what clocks at different rates do is left to the simulator.

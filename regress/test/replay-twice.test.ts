@@ -1,3 +1,4 @@
+// needs: postgres
 /** A follower that is restarted replays again what it has replayed since its last restartpoint. */
 
 import type { Server } from "@quorate/lab/servers/cluster.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** No number of a sequence that a client has got is given out again by the next leader. */
 import { poll } from "@quorate/common";
 import type { Server } from "@quorate/lab/servers/cluster.ts";

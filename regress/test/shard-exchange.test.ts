@@ -1,3 +1,4 @@
+// needs: postgres
 /** A table and its shadow exchange their files: with all kinds of indexes, on followers, across a crash, and while WAL is decoded. */
 
 import { majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A shard refuses what it can't answer alone (extension/src/sharding/guards/guards.c, ddl/definitions.c). */
 import { createHash } from "node:crypto";
 import { poll } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A snapshot as of a stamp shows exactly the distributed transactions up to it, or it is late (S4). */
 import { hash } from "node:crypto";
 import { poll } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What shards must agree on: the map, ids of types, the time, sequence values, and decisions. */
 
 import { createHash, randomBytes } from "node:crypto";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** regress/sql by pg_regress; one subtest for each file. */
 import { test } from "tap";
 import { regressTests, runPgRegress } from "../lib/pg-regress.ts";

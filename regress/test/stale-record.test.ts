@@ -1,3 +1,4 @@
+// needs: postgres
 /** What lies behind the end of the log is never taken for a part of it, however valid it looks. */
 import { open, readFile, writeFile } from "node:fs/promises";
 import path from "node:path";

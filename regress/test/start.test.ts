@@ -1,3 +1,4 @@
+// needs: postgres
 /** What keeps a server from starting. */
 import { appendFile } from "node:fs/promises";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";

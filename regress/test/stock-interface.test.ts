@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Our code against the stock source: the patches keep its binary interface, the fixes among them apply alone, and it has
  * what the sharding code relies on.

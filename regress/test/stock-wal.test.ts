@@ -1,3 +1,4 @@
+// needs: postgres
 /** Our WAL is stock WAL, and nodes of release 0.3 miss no ruleset because of that (docs/internals/protocol.md). */
 import { cp, readFile, rm, writeFile } from "node:fs/promises";
 import { endianness } from "node:os";

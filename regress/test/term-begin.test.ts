@@ -1,3 +1,4 @@
+// needs: postgres
 /** What a term begins with: the first segment of its timeline, and the main forks of unlogged relations. */
 
 import { open, readFile, stat } from "node:fs/promises";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The choice of directed rounds: by the seed, all of them in time, and none where another one would spoil it. */
 import { test } from "tap";
 import { Choices } from "../lib/choices.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The extensions' scripts (sql/README.md): updates from each released version end at the objects of a fresh database. */
 import { createHash } from "node:crypto";
 import { globSync, readFileSync } from "node:fs";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The archiver checks the records of each segment: extension/src/backup/archive.c and wal_check.c. */
 import { existsSync } from "node:fs";
 import { open, readdir, readFile, rm, truncate, writeFile } from "node:fs/promises";

@@ -1,3 +1,4 @@
+// needs: time
 import { chmodSync, globSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: time
 /** The runner of `npm test`: however a file fails, it is counted as failed. */
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";

@@ -1,4 +1,5 @@
-/** The decisions around a release, with archives of a few bytes. tests/long/release-archive.ts runs a real one. */
+// needs: time
+/** The decisions around a release, with archives of a few bytes. tests/long/release-archive.slow.test.ts runs a real one. */
 import { createHash } from "node:crypto";
 import { once } from "node:events";
 import * as fs from "node:fs";
@@ -333,6 +334,7 @@ test("a release appears whole or not at all, and an unverified one is marked", a
     "SHA256SUMS",
     "q.unverified.tar.gz",
     "sbom.cdx.json",
+    "test-results.json",
   ]);
   t.match(fs.readFileSync(`${place}/trial/CONTENTS.md`, "utf8"), /\(unverified\).*- It is stale\./s);
 

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What the sampler reads from a real PostgreSQL. */
 import { readFile, stat, utimes, writeFile } from "node:fs/promises";
 import { isAlive, poll } from "@quorate/common";

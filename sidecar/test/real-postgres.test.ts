@@ -1,3 +1,4 @@
+// needs: postgres
 /** Three sidecars over the real, patched Postgres, driven by hand as a coordinator would. */
 import { readFile } from "node:fs/promises";
 import { poll } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: time
 /** A sidecar that root starts. A superuser of the database can do all that the user postgres can. */
 import { mkdtempSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

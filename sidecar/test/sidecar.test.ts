@@ -1,3 +1,4 @@
+// needs: postgres
 /** The whole process, over fake programs: what it promises, starts, adopts, repairs and says. */
 
 import { once } from "node:events";

@@ -1,3 +1,4 @@
+// needs: time
 import { fileURLToPath } from "node:url";
 import { run } from "@quorate/common";
 import t from "tap";

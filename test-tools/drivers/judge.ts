@@ -1,5 +1,5 @@
 /**
- * Suites that others wrote, unchanged, on a direct connection and through the gateway: `npm test -- --suite judge-gateway`.
+ * Suites that others wrote, unchanged, on a direct connection and through the gateway: `npx node test-tools/drivers/judge.ts`.
  * Fails if a test ends differently for a reason that docs/gateway-differences.md doesn't give. With `--shards`, the
  * gateway is that of real shards, and the direct connection goes to one plain server.
  */
@@ -91,7 +91,7 @@ const command = new Command("judge:gateway")
   .addOption(new Option("--transport <name>", "the gateway's").choices(["native", "net"]).default("native"))
   .option("--json", "print the verdicts as JSON")
   .option("--details", "print what differing tests said, also where the difference is known")
-  .addHelpText("after", "\nExample: npm test -- --suite judge-gateway --suite libpq,pgbench")
+  .addHelpText("after", "\nExample: npx node test-tools/drivers/judge.ts --suite libpq,pgbench")
   .parse();
 const given = command.opts<
   Given & { suite: string; transport: string; json?: boolean; details?: boolean; resume?: boolean }

@@ -1,5 +1,5 @@
 /**
- * npm test -- --suite trial: real applications go through import, a new shard, plan, move, their own upgrade, killed
+ * Real applications go through import, a new shard, plan, move, their own upgrade, killed
  * leaders and a split, and must do at each stage what they do on one PostgreSQL. docs/internals/evidence/applications.md has the
  * method, and the variables that make a run smaller.
  */

@@ -1,4 +1,4 @@
-/** What the two clusters of the suite "extensions" share. */
+/** What the two clusters in this folder share. */
 import path from "node:path";
 import { poll, type RunResult, run } from "@quorate/common";
 import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";

@@ -17,7 +17,7 @@ import type { Test } from "tap";
 export const main = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
 export const hosts = ["h1", "h2", "h3"].slice(0, Number(process.env["QUORATE_HOSTS"] ?? 3));
 
-/** Fleets get the version that all other tests use, so that no second one has to be built. major.ts tests the default. */
+/** Fleets get the version that all other tests use, so that no second one has to be built. major.slow.test.ts tests the default. */
 const version = { QUORATE_POSTGRES_VERSION: String(defaultMajor) };
 
 export const until = <T>(what: string, probe: () => Promise<T> | T) =>

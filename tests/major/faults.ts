@@ -1,5 +1,5 @@
 /**
- * npm test -- --suite major-faults: three nodes go from PostgreSQL 17 to 18 under load, with leader changes, killed commands and
+ * Three nodes go from PostgreSQL 17 to 18 under load, with leader changes, killed commands and
  * losses. TAP_GREP=/lost/ selects scenarios by their titles.
  */
 import { spawn } from "node:child_process";

@@ -1,5 +1,5 @@
 /**
- * REST through a real gateway, judged by what others wrote: `npm test -- --suite judge-rest`. Prints each failure with its reason,
+ * REST through a real gateway, judged by what others wrote: `npx node tests/rest/judge.ts`. Prints each failure with its reason,
  * and fails on one that known.ts does not give.
  */
 import { existsSync } from "node:fs";

@@ -1,6 +1,6 @@
 /**
  * What a superuser, a hardening guide or a configuration tool ordinarily does to PostgreSQL. To try another act, add a
- * row. tests/long/superuser.ts does the acts of a group, changes the leader, and checks all that the cluster needs.
+ * row. tests/long/superuser.slow.test.ts does the acts of a group, changes the leader, and checks all that the cluster needs.
  */
 
 export type Act = {

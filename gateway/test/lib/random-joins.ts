@@ -1,4 +1,4 @@
-/** Random queries over the tables of shard-ids.test.ts. Most of their equalities follow a foreign key, and some only seem to. */
+/** Random queries over the tables of shard-ids.slow.test.ts. Most of their equalities follow a foreign key, and some only seem to. */
 import type { Random } from "@quorate/lab/random.ts";
 
 /** By column: whose values it has. */

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What must not be in the way of a restore point, on one real server. */
 
 import { spawnSync } from "node:child_process";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** An archive with two histories, from real servers. The second has left the first at a timeline that is 500,000 higher. */
 import { hash } from "node:crypto";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";

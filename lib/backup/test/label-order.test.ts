@@ -1,4 +1,4 @@
-/** After a backup that a wrong clock has dated ahead. tests/long/wrong-clock.ts has the real pgBackRest. */
+/** After a backup that a wrong clock has dated ahead. tests/long/wrong-clock.slow.test.ts has the real pgBackRest. */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * A transaction is prepared in a WAL segment in which two further timelines begin. A replay fetches only the last
  * timeline's copy of that segment, and has to find the prepared transaction there (patch 0090).

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A restore to a moment, from the WAL of a real server. It has nothing that was done later, also not before its commit. */
 import { readFileSync, writeFileSync } from "node:fs";
 import { appendFile } from "node:fs/promises";

@@ -1,3 +1,4 @@
+// needs: time
 /** Who is answered over HTTP: by token, by certificate, and nobody else. */
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";

@@ -1,3 +1,4 @@
+// needs: time
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { closeSync, constants, openSync, readFileSync, readSync } from "node:fs";

@@ -1,3 +1,4 @@
+// needs: time
 import { statSync } from "node:fs";
 import { rmdir } from "node:fs/promises";
 import { getPriority } from "node:os";

@@ -1,3 +1,4 @@
+// needs: time
 /** Whatever part of a cluster an orchestrator sees, and whatever it remembers of the rest. */
 import { Random } from "@quorate/lab/random.ts";
 import t from "tap";

@@ -1,4 +1,4 @@
-/** The decisions of an adoption that need no server. tests/long/adopt.ts has the real ones. */
+/** The decisions of an adoption that need no server. tests/long/adopt.slow.test.ts has the real ones. */
 import { globSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
 import path from "node:path";
 import { handleOf, keyOf } from "@quorate/config/joining.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** quorate shard plan on a PostgreSQL without our extensions, and the file that quorate move takes. */
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,3 +1,4 @@
+// needs: postgres
 import { messageOf } from "@quorate/common";
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
 import { test } from "tap";

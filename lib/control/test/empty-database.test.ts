@@ -1,3 +1,4 @@
+// needs: postgres
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { someContentOf } from "../src/shards/empty-database.ts";

@@ -1,4 +1,4 @@
-/** IPv6 addresses, from what a user types to what nodes tell each other. tests/clouds/ipv6.ts has real nodes. */
+/** IPv6 addresses, from what a user types to what nodes tell each other. tests/clouds/ipv6.slow.test.ts has real nodes. */
 import { X509Certificate } from "node:crypto";
 import { certify, hostPort, newAuthority, newKey, splitHostPort } from "@quorate/common";
 import { isCertificateGood } from "@quorate/config/machine-files.ts";

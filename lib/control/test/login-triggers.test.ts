@@ -1,3 +1,4 @@
+// needs: postgres
 import { startShards } from "@quorate/lab/servers/shards.ts";
 import { test } from "tap";
 import { linesTo, reportingTo } from "../src/report.ts";

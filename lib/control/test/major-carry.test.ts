@@ -1,3 +1,4 @@
+// needs: postgres
 import { raiseSequences } from "@quorate/common/postgres/raise-sequences.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** A restored data directory gets a new identity, whatever its own configuration file says. */
 import { appendFile } from "node:fs/promises";
 import path from "node:path";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The dry run of an upgrade names the stored objects that new rules affect, with the SQL of each earlier release. */
 import { startRawShards } from "@quorate/lab/servers/shards.ts";
 import { test } from "tap";

@@ -1,3 +1,4 @@
+// needs: time
 import { emptyRecord } from "@quorate/config/cluster-record.ts";
 import { followerStatus, leaderStatus, statusOf } from "@quorate/lab/samples/statuses.ts";
 import { type NodeStatus, type SidecarHandlers, startSidecarServer } from "@quorate/proto";

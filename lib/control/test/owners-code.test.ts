@@ -1,3 +1,4 @@
+// needs: postgres
 /** Commands that work on an application's objects don't run its code as the superuser. */
 import { chmodSync, mkdirSync, writeFileSync } from "node:fs";
 import path from "node:path";

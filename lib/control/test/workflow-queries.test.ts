@@ -1,3 +1,4 @@
+// needs: postgres
 import { startShards } from "@quorate/lab/servers/shards.ts";
 import tap, { test } from "tap";
 import { predictPause } from "../src/shards/predict-pause.ts";

@@ -1,3 +1,4 @@
+// needs: time
 /** Who opens many connections to a sidecar and never authenticates keeps nobody of the cluster away. */
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";

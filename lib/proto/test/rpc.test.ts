@@ -1,3 +1,4 @@
+// needs: time
 /** The typed client against the typed server, over a real socket. */
 
 import { once } from "node:events";

@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * The scenarios in testdata/: a comment, a request, "----", its statements and its answer from a real PostgreSQL.
  * `REWRITE=1` writes what happens now; read the difference before you keep it.

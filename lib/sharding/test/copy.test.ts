@@ -1,3 +1,4 @@
+// needs: postgres
 /** COPY, split and joined, compared with a real server that has all rows. QUORATE_STATEMENTS chooses how many times. */
 
 import { Random } from "@quorate/lab/random.ts";

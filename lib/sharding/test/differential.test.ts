@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Random statements run where the planner sends them, and on all rows. The answers, and the rows afterwards, must be the
  * same. Each shard is a schema of one real server. QUORATE_STATEMENTS and QUORATE_SEED choose how many, and which.

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The rows of INSERT, dealt out, compared with a real server that has all rows. */
 import { since18 } from "@quorate/lab/version.ts";
 import t from "tap";

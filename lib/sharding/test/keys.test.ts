@@ -1,3 +1,4 @@
+// needs: postgres
 /** Keys hash as they do in PostgreSQL, in every form in which it writes them. */
 import { Random } from "@quorate/lab/random.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";

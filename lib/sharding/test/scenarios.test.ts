@@ -1,3 +1,4 @@
+// needs: time
 /**
  * The planner's scenarios in testdata/: a comment, a statement, "----", its plan. "-- path:" sets the search path, and
  * "-- pinned:" names the tables that row-level security confines to one key.

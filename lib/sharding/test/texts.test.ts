@@ -1,3 +1,4 @@
+// needs: postgres
 import { parseSync } from "libpg-query";
 import t from "tap";
 import {

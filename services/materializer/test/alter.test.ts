@@ -1,3 +1,4 @@
+// needs: postgres
 /** Columns get other types by a workflow. A twin of each table gets them by ALTER TABLE, and both must stay equal. */
 import type { Server as RawServer } from "@quorate/lab/servers/cluster.ts";
 import tap, { type Test, test } from "tap";

@@ -1,3 +1,4 @@
+// needs: nothing
 /** A brake in front of made-up sources, which commit a hundred times a second. */
 import { Random } from "@quorate/lab/random.ts";
 import { percentile } from "@quorate/lab/statistics.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 import { test } from "tap";
 import { chooseCarried, type Weight } from "../src/shards/carry-choice.ts";
 import { lanesOf, type PlannedMove, sourcesInOrder } from "../src/shards/move.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** What src/stream/changes.ts assumes about the confirmations of pg-logical-replication. If a control fails, the package has changed. */
 import { poll } from "@quorate/common";
 import { LogicalReplicationService, PgoutputPlugin } from "pg-logical-replication";

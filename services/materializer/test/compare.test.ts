@@ -1,3 +1,4 @@
+// needs: postgres
 import { test } from "tap";
 import { compare } from "../src/stream/compare.ts";
 

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Change feeds through a gateway, on raw shards, also across moves. Each case has a slot of its own, and can run alone. */
 import path from "node:path";
 import { codeOf, messageOf, poll, run } from "@quorate/common";

@@ -1,3 +1,4 @@
+// needs: postgres
 import t from "tap";
 import { ofFleet } from "../src/import/fleet-findings.ts";
 

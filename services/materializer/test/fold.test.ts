@@ -1,3 +1,4 @@
+// needs: nothing
 /** The net effect of random changes must do to a table what they do one by one. */
 import { Random } from "@quorate/lab/random.ts";
 import { test } from "tap";

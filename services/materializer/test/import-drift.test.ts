@@ -1,3 +1,4 @@
+// needs: postgres
 /** What changes beside the streams of an import must never end in a switch to other rows. */
 import { codeOf, messageOf, poll } from "@quorate/common";
 import type { Step } from "@quorate/sharding/workflow.ts";

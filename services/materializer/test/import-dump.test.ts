@@ -1,3 +1,4 @@
+// needs: nothing
 import t from "tap";
 import { lostByRestore } from "../src/import/definitions.ts";
 import { withoutColumnVersions } from "../src/import/dump.ts";

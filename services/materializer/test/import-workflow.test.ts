@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * A whole import under load, by a role that is no superuser: there, back, and there again. The runner dies once before
  * each step. The rows are compared by code that isn't the Materializer's.

@@ -1,3 +1,4 @@
+// needs: postgres
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import { test } from "tap";
 import { formerLeader, leaderAmong, leaderServer, shardServers } from "../src/leaders.ts";

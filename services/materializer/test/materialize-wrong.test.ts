@@ -1,3 +1,4 @@
+// needs: postgres
 /** Ways in which a materialised table once gave wrong answers, let somebody in, or stood still. */
 import { exec } from "node:child_process";
 import { promisify } from "node:util";

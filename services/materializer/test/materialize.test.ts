@@ -1,3 +1,4 @@
+// needs: postgres
 /** Materialised tables in a database without shards: what is refused, who may do what, and what happens after faults. */
 import { major, since18 } from "@quorate/lab/version.ts";
 import tap, { test } from "tap";

@@ -1,3 +1,4 @@
+// needs: postgres
 import { sleep } from "@quorate/common";
 import t from "tap";
 import type { Server } from "../src/server.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** An exported snapshot may count a transaction as committed that its server doesn't yet. */
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";

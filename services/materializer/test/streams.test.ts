@@ -1,3 +1,4 @@
+// needs: postgres
 /**
  * Two databases become three and two again under random writes, while the runner is killed at random moments. At each
  * switch both sides must have the same rows, by a comparison that shares no code with the Materializer's.

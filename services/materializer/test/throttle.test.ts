@@ -1,3 +1,4 @@
+// needs: nothing
 /** How long a throttle lets its senders rest. */
 import t from "tap";
 import { Throttle } from "../src/stream/throttle.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** Each failure of a repository, made with the real pgBackRest where it can be made; a fake one where it can't. */
 import { randomBytes } from "node:crypto";
 import { chmod, mkdir, readFile, rm, writeFile } from "node:fs/promises";

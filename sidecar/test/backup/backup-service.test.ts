@@ -1,3 +1,4 @@
+// needs: time
 /** What a node's backups say when time has passed or tests of the repository fail: alarms, events, metrics. */
 import { chmod, mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";

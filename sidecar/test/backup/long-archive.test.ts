@@ -1,3 +1,4 @@
+// needs: time
 /** A year of backups and 500,000 segments: what checks and restores list. pgBackRest's listings are made up. */
 import { ListingReader, parseListing } from "@quorate/backup/archive-listing.ts";
 import { type CommandOptions, Pgbackrest } from "@quorate/backup/pgbackrest.ts";

@@ -1,3 +1,4 @@
+// needs: postgres
 /** The leader's rounds of extension updates, on a real server with made-up peers. */
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,3 +1,4 @@
+// needs: postgres
 import { createLogger, poll } from "@quorate/common";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import type { NodeStatus } from "@quorate/proto";

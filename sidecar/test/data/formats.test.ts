@@ -1,3 +1,4 @@
+// needs: time
 /** A sidecar that must not serve its node leaves every file as it is. */
 import { once } from "node:events";
 import { globSync, mkdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";

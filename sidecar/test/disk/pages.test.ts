@@ -1,3 +1,4 @@
+// needs: postgres
 /** Bad pages on the disk, in the log, and in the sidecar's watch. The pages are those that initdb writes. */
 import {
   appendFileSync,

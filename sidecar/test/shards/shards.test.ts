@@ -1,3 +1,4 @@
+// needs: postgres
 import { setImmediate as turn } from "node:timers/promises";
 import { nodeId } from "@quorate/consensus";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";

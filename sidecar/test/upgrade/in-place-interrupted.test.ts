@@ -1,7 +1,8 @@
+// needs: postgres
 /**
  * An upgrade in place whose command dies after each of its requests, alone or with all nodes. The participants, their
  * files and their questions to each other are real. Postgres, pg_upgrade and the clock are not.
- * tests/in-place/interrupted.ts has real cases.
+ * tests/in-place/interrupted.slow.test.ts has real cases.
  */
 import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

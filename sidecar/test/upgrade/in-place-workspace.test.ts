@@ -1,3 +1,4 @@
+// needs: postgres, other-majors
 /** The data that an upgrade in place makes, with real programs but without a cluster. */
 import { rm } from "node:fs/promises";
 import { join } from "node:path";

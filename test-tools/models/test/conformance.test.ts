@@ -1,4 +1,4 @@
-/** A short run that the model allows, and each way to tamper with it. The suite "conformance" checks real runs. */
+/** A short run that the model allows, and each way to tamper with it. tests/long/conformance.slow.test.ts checks real runs. */
 import t from "tap";
 import { conform, describeConformance } from "../conformance.ts";
 import { parseTrace } from "../trace.ts";

@@ -1,4 +1,5 @@
-/** The smallest configuration of each model, and what ties the models to the code. The suite "models" explores all. */
+// needs: time
+/** The smallest configuration of each model, and what ties the models to the code. check.slow.test.ts explores all. */
 import { globSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { mutations } from "@quorate/sim/mutations.ts";

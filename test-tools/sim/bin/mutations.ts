@@ -1,6 +1,6 @@
 #!/usr/bin/env node
 /**
- * npm test -- --suite sim-mutations [-- --only NAME] [--max-seeds N] [--workers W]
+ * npx node test-tools/sim/bin/mutations.ts [--only NAME] [--max-seeds N] [--workers W]
  * Every seeded bug must be found by the simulator; prints a table, fails if one survives.
  */
 
@@ -20,7 +20,7 @@ const { values } = parseArgs({
 });
 
 if (values.help) {
-  process.stdout.write(`Usage: npm test -- --suite sim-mutations [options]
+  process.stdout.write(`Usage: npx node test-tools/sim/bin/mutations.ts [options]
 
 Seeds known bugs into the consensus core, one at a time: the simulator must find each.
 
@@ -29,7 +29,7 @@ Seeds known bugs into the consensus core, one at a time: the simulator must find
   --workers W      parallel workers (default 2)
   -h, --help       this text
 
-Example: npm test -- --suite sim-mutations --only coordinator-id-reused
+Example: npx node test-tools/sim/bin/mutations.ts --only coordinator-id-reused
 `);
   process.exit(0);
 }

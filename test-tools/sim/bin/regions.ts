@@ -1,11 +1,11 @@
 #!/usr/bin/env node
-/** npm test -- --suite sim-regions: worlds with two regions, and the seeded bugs that they must show. */
+/** npx node test-tools/sim/bin/regions.ts: worlds with two regions, and the seeded bugs that they must show. */
 import { spawnSync } from "node:child_process";
 import { parseArgs } from "node:util";
 import { regionBugs, stuckSeeds } from "../src/regions/bugs.ts";
 import { seedBug } from "../src/seeded-bug.ts";
 
-const usage = `Usage: npm test -- --suite sim-regions [options]
+const usage = `Usage: npx node test-tools/sim/bin/regions.ts [options]
 
 Switches, disasters and promotions of two regions, in the simulator.
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 /**
- * npm test -- --suite sim --seeds N [--from S] [--workers W] [--minutes M] [--long] [--twice]
- * npm test -- --suite sim --seed S [--long]          replays one seed and prints its trace
+ * npx node test-tools/sim/bin/sim.ts --seeds N [--from S] [--workers W] [--minutes M] [--long] [--twice]
+ * npx node test-tools/sim/bin/sim.ts --seed S [--long]          replays one seed and prints its trace
  */
 
 import { execFileSync } from "node:child_process";
@@ -26,7 +26,7 @@ const { values } = parseArgs({
 });
 
 if (values.help) {
-  process.stdout.write(`Usage: npm test -- --suite sim [options]
+  process.stdout.write(`Usage: npx node test-tools/sim/bin/sim.ts [options]
 
 Runs the consensus core over a simulated network, clock, disk and Postgres, and checks the invariants.
 
@@ -37,11 +37,11 @@ Runs the consensus core over a simulated network, clock, disk and Postgres, and 
   --long         longer worlds
   --twice        run each seed twice and compare the traces
   --seed S       replay one seed and print its trace
-  --mutation M   with this seeded bug (npm test -- --suite sim-mutations lists them), to see what a failure looks like
+  --mutation M   with this seeded bug (npx node test-tools/sim/bin/mutations.ts lists them), to see what a failure looks like
   --quiet        with --seed: only the result
   -h, --help     this text
 
-Example: npm test -- --suite sim --seeds 10000 --from 5001
+Example: npx node test-tools/sim/bin/sim.ts --seeds 10000 --from 5001
 `);
   process.exit(0);
 }
@@ -86,7 +86,7 @@ function report(seed: number, long: boolean): void {
   const smaller = shrink(plan, failure.invariant);
   const result = runPlan(smaller, true);
   process.stdout.write(`\nFAILED seed ${seed} at commit ${commit()}: ${failure.message}\n`);
-  process.stdout.write(`replay: npm test -- --suite sim --seed ${seed}${flags}\n`);
+  process.stdout.write(`replay: npx node test-tools/sim/bin/sim.ts --seed ${seed}${flags}\n`);
   process.stdout.write(
     `shrunk from ${plan.steps.length} to ${smaller.steps.length} steps:\n${formatPlan(smaller)}\n`,
   );

@@ -1,3 +1,4 @@
+// needs: time
 /** Servers that run but are useless, and followers that have lost WAL: the cures work, and each seeded bug is found. */
 import { once } from "node:events";
 import { Worker } from "node:worker_threads";

@@ -1,3 +1,4 @@
+// needs: time
 /** Preferred leaders and a paused failover, with the real failure table and coordinator. */
 import { nodeId } from "@quorate/consensus";
 import t from "tap";

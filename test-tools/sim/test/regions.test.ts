@@ -1,4 +1,5 @@
-/** Two regions in random worlds. `npm test -- --suite sim-regions` runs more, and with `--bugs` the seeded bugs. */
+// needs: time
+/** Two regions in random worlds. `npx node test-tools/sim/bin/regions.ts` runs more, and with `--bugs` the seeded bugs. */
 import { spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";

@@ -1,3 +1,4 @@
+// needs: time
 /** Restores of all shards to random moments (S7). QUORATE_SEEDS says of how many histories. */
 import t from "tap";
 import { cutBugs, cutCore, runCuts } from "../src/shards/cut-run.ts";

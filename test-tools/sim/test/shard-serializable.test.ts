@@ -1,3 +1,4 @@
+// needs: time
 /** SERIALIZABLE over shards in random orders, with savepoints and lost leaders. QUORATE_SEEDS says how many histories. */
 import t from "tap";
 import { type SerialBug, serialBugs } from "../src/shards/predicates.ts";

@@ -1,3 +1,4 @@
+// needs: time
 /** Snapshots over shards in random orders, with changes of leaders. QUORATE_SEEDS says how many runs. */
 import t from "tap";
 import { runSnapshots } from "../src/shards/snapshot-run.ts";

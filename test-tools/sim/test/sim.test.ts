@@ -1,3 +1,4 @@
+// needs: time
 import { spawnSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
@@ -104,7 +105,7 @@ t.test("a failure says how to see it again, and what matters of it", (t) => {
   const found = /FAILED seed (\d+) at commit [0-9a-f]+: I1: /.exec(stdout);
   t.ok(found, stdout.slice(0, 2_000));
   const replay = `--seed ${found?.[1]} --mutation candidacy-not-checked`;
-  t.match(stdout, `replay: npm test -- --suite sim ${replay}\n`);
+  t.match(stdout, `replay: npx node test-tools/sim/bin/sim.ts ${replay}\n`);
   t.match(stdout, /shrunk from \d+ to \d+ steps:\nworld /);
   const again = spawnSync(process.execPath, [program, ...replay.split(" "), "--quiet"], { encoding: "utf8" });
   t.match(

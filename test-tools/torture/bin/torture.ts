@@ -1,5 +1,5 @@
 /**
- * npm test -- --suite torture: real clusters in network namespaces, random faults, checkers. Needs root.
+ * npx node test-tools/torture/bin/torture.ts: real clusters in network namespaces, random faults, checkers. Needs root.
  */
 import { appendFileSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { loadavg } from "node:os";

@@ -1,3 +1,4 @@
+// needs: postgres
 import { appendFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { judge } from "@quorate/lab/checkers/lists.ts";

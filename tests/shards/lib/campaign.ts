@@ -7,7 +7,7 @@ import { type Batch, fuzz } from "./fuzz.ts";
 import { startGrowingShards } from "./raw-shards.ts";
 import { add, describeTally, newTally, statementsIn } from "./tally.ts";
 
-const usage = `Usage: npm test -- --suite fuzz-shards [options]
+const usage = `Usage: npx node tests/shards/lib/campaign.ts [options]
 
   --statements N   default 1,000,000
   --seed N         the first one; default 1. Each has about 400 statements

@@ -1,10 +1,10 @@
-/** Three ways, one answer, for long runs: `npm test -- --suite fuzz-reads`. */
+/** Three ways, one answer, for long runs: `npx node tests/shards/reads/fuzz.ts`. */
 import { parseArgs } from "node:util";
 import { describeTally, newTally, statementsIn } from "../lib/tally.ts";
 import { withServers } from "./servers.ts";
 import { defineCommon, differencesOf, statementsPerSeed } from "./three-ways.ts";
 
-const usage = `Usage: npm test -- --suite fuzz-reads [options]
+const usage = `Usage: npx node tests/shards/reads/fuzz.ts [options]
 
   --statements N   default QUORATE_STATEMENTS, or 100,000
   --seed N         the first one; default QUORATE_SEED, or 1. Each has a schema and ${statementsPerSeed} statements

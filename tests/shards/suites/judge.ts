@@ -1,4 +1,4 @@
-/** Suites that others wrote, on shards and on one PostgreSQL, statement by statement: `npm test -- --suite judge-reads`. */
+/** Suites that others wrote, on shards and on one PostgreSQL, statement by statement: `npx node tests/shards/suites/judge.ts`. */
 import path from "node:path";
 import { parseArgs } from "node:util";
 import { loadModule } from "libpg-query";
@@ -16,7 +16,7 @@ const suites: Readonly<Record<string, Suite>> = {
   regress,
 };
 
-const usage = `Usage: npm test -- --suite judge-reads --suite NAME [options] [files…]
+const usage = `Usage: npx node tests/shards/suites/judge.ts --suite NAME [options] [files…]
 
   --suite NAME    ${Object.keys(suites).join(", ")}
   --sources DIR   has the checkouts citus and sqllogictest; default QUORATE_SUITES

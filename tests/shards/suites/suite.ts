@@ -1,4 +1,4 @@
-/** What `npm test -- --suite judge-reads` needs to know of a suite. */
+/** What `npx node tests/shards/suites/judge.ts` needs to know of a suite. */
 import type { Options, Trio } from "./trio.ts";
 
 export type Given = {

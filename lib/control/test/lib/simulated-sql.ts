@@ -1,6 +1,6 @@
 /**
  * The SQL of the jobs for shards and extensions, on a simulated catalog. It models transactions, maps, and how far the
- * copy of a database has come. Whether the statements do that on PostgreSQL is shown by tests/shards/members.ts.
+ * copy of a database has come. Whether the statements do that on PostgreSQL is shown by tests/shards/members.slow.test.ts.
  * A statement that is not listed here fails, so whoever adds one to a job must say what it changes.
  */
 import assert from "node:assert/strict";

@@ -1,0 +1,3 @@
+// needs: postgres, alone
+/** The same test with nothing beside it, so that its bounds on elapsed time are asserted. */
+await import("./logging.test.ts");
