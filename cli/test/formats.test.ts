@@ -24,10 +24,10 @@ function newCluster(t: Test): string {
   return writeCluster(dir, planCluster({ cluster: "main", binDir: "/old", nodes: 1 })).dir;
 }
 
-/** Saved as PowerShell does it. */
+/** Saved as editors on Windows do it. */
 function edit(file: string, from: RegExp, to: string): void {
   const text = JSON.stringify(readJsonFile(file), undefined, 2).replace(from, to);
-  writeFileSync(file, `\ufeff${text.replaceAll("\n", "\r\n")}`, "utf16le");
+  writeFileSync(file, `\ufeff${text.replaceAll("\n", "\r\n")}`);
 }
 
 t.test("the configuration that released versions wrote", async (t) => {

@@ -43,8 +43,8 @@ export const commonErrors = defineErrors({
     todo: "Restore or remove the file as its page in docs/ says. Don't edit it by hand.",
   },
   file_malformed: {
-    means: "A file is not valid JSON, or is neither in UTF-8 nor in UTF-16.",
-    todo: "Correct it at the line and column that the message names.",
+    means: "A file is not valid JSON, or is not encoded in UTF-8.",
+    todo: "Correct the file that the message names, and save it as UTF-8.",
   },
   newer_format: {
     means: "A newer release of Quorate wrote a file or table in a format that this release can't read.",

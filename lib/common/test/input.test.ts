@@ -19,15 +19,17 @@ test("moments count from now only if they say so", async (t) => {
     "2 hours ago": "2026-11-21 10:00:00.000+00",
     "an hour ago": "2026-11-21 11:00:00.000+00",
     "1h30min ago": "2026-11-21 10:30:00.000+00",
+    "today 3:00 Europe/Berlin": "2026-11-21 02:00:00.000+00",
     yesterday: "2026-11-20 12:00:00.000+00",
-    "Yesterday at 2:30 pm": "2026-11-20 14:30:00.000+00",
+    "Yesterday 14:30": "2026-11-20 14:30:00.000+00",
     "2026-11-21 13:05:31.123456+00": "2026-11-21 13:05:31.123456+00",
-    "2026-11-21 14:05:31.000001 +0100 CET": "2026-11-21 13:05:31.000001+00",
+    "2026-11-21 14:05:31.000001 +0100": "2026-11-21 13:05:31.000001+00",
   };
   for (const [text, wanted] of Object.entries(moments)) {
     t.equal(formatMoment(parseMoment(text, nowMs) ?? 0n), wanted, text);
   }
   t.equal(parseMoment("2 hours ago"), undefined);
+  t.equal(parseMoment("yesterday 14:30"), undefined);
 });
 
 test("what is no moment, or could be several, is refused", async (t) => {
@@ -39,13 +41,30 @@ test("what is no moment, or could be several, is refused", async (t) => {
     "2026-11-00",
     "03/04/2026",
     "26-11-21",
+    "21 Nov 2026",
   ];
-  const times = ["25:00", "24:00:01", "13:60", "13:05:61", "13:05 pm", "13", "13:5", "13:05:31:07"];
-  const zones = ["IST", "CST", "UTC+2", "+16", "Europe/Atlantis", "+01 UTC", "constructor", "2025"];
+  const times = ["24:00", "24:00:01", "13:60", "23:59:60", "1:05 pm", "13", "13:5", "13:05:31:07"];
+  const zones = [
+    "IST",
+    "CST",
+    "CET",
+    "EST",
+    "+130",
+    "+01:60",
+    "UTC+2",
+    "+16",
+    "Europe/Atlantis",
+    "+01 UTC",
+    "constructor",
+    "2025",
+  ];
   const texts = [
     ...days.map((day) => `${day} 13:05`),
     ...times.map((time) => `2026-11-21 ${time}`),
     ...zones.map((zone) => `2026-11-21 13:05 ${zone}`),
+    // The clocks skip this hour.
+    "2026-03-29 02:30 Europe/Berlin",
+    ...["2026-11-21-08", "2026-11-21 1305", "20261121T235960Z"],
     ...["", "13:05", "ago", "1 month ago", "-2 hours ago", "9999999 weeks ago", "soon"],
   ];
   t.same(
@@ -101,7 +120,6 @@ test("a password is the same in every file that an editor saves", async (t) => {
   const files = {
     plain: password,
     windows: `\ufeff${password}\r\n\r\n`,
-    powershell: Buffer.from(`\ufeff${password}\r\n`, "utf16le"),
   };
   const dir = t.testdir({ ...files, two: "a\nb\n" });
   for (const name of Object.keys(files)) {

@@ -19,7 +19,7 @@ test("times as people write them", async (t) => {
   t.equal(timesOf({ moment: "03:00" }), "21T02:45 21T03:00 21T03:15");
   t.equal(timesOf({ moment: "23:00" }), "20T22:45 20T23:00 20T23:15", "the last time that it was so late");
   t.equal(timesOf({ moment: "3:00 Europe/Berlin" }), "21T01:45 21T02:00 21T02:15");
-  t.equal(timesOf({ moment: "03:00 JST" }, Date.parse("2026-11-21T20:00Z")), "21T17:45 21T18:00 21T18:15");
+  t.equal(timesOf({ moment: "03:00 +09" }, Date.parse("2026-11-21T20:00Z")), "21T17:45 21T18:00 21T18:15");
   t.equal(timesOf({ moment: "5m" }), "21T08:40 21T08:55 21T09:00");
   t.equal(timesOf({ since: "23:30", until: "00:30" }), "20T23:30 20T23:30 21T00:30");
   t.equal(timesOf({ since: "08:30", until: "10:00" }), "21T08:30 21T08:30 21T09:00");

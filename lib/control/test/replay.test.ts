@@ -32,25 +32,19 @@ t.test("an obstacle of the move says how the plan's file gives the options that 
   });
 });
 
-t.test("SQL as editors and PowerShell save it", async (t) => {
+t.test("SQL with a byte order mark and CRLF", async (t) => {
   // It is longer than one chunk, so some chunk ends inside a character.
   const long = `select '${"€".repeat(100_000)}'`;
   const text = `\ufeffselect 'ä';\r\n\r\n${long};\r\nselect 2`;
-  for (const bytes of [
-    Buffer.from(text),
-    Buffer.from(text, "utf16le"),
-    Buffer.from(text, "utf16le").swap16(),
-  ]) {
-    const found: unknown[] = [];
-    for await (const entry of entriesOf(await openWorkload(fileWith(t, bytes)))) {
-      found.push(entry.kind === "statement" && [entry.line, entry.sql === long || entry.sql]);
-    }
-    t.same(found, [
-      [1, "select 'ä'"],
-      [3, true],
-      [4, "select 2"],
-    ]);
+  const found: unknown[] = [];
+  for await (const entry of entriesOf(await openWorkload(fileWith(t, text)))) {
+    found.push(entry.kind === "statement" && [entry.line, entry.sql === long || entry.sql]);
   }
+  t.same(found, [
+    [1, "select 'ä'"],
+    [3, true],
+    [4, "select 2"],
+  ]);
 });
 
 t.test("a file that can't be replayed is refused with the reason", async (t) => {
@@ -58,6 +52,9 @@ t.test("a file that can't be replayed is refused with the reason", async (t) => 
   await t.rejects(openWorkload(t.testdir()), /must be a regular file/);
   await t.rejects(surveyOf(t, ""), /has no statement to replay in shop/);
   await t.rejects(surveyOf(t, Buffer.from("select 'ä';", "latin1")), /is not UTF-8/);
+  for (const mark of ["", "\ufeff"]) {
+    await t.rejects(surveyOf(t, Buffer.from(`${mark}select 1;`, "utf16le")), /as UTF-8/);
+  }
   await t.rejects(surveyOf(t, Buffer.from([0x1f, 0x8b, 8, 0])), /compressed/);
   await t.rejects(surveyOf(t, "PGDMP\x01\x10\0\x04"), /neither SQL nor a log/);
   await t.rejects(surveyOf(t, "[7] LOG:  checkpoint starting\n"), /log_statement = all/);

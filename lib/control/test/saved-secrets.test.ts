@@ -7,12 +7,10 @@ import { findNode } from "../src/deployment/deployment.ts";
 import { appUrl, writeCluster } from "../src/providers/local/files.ts";
 import { planCluster } from "../src/providers/local/plan.ts";
 
-for (const encoding of ["utf8", "utf16le"] as const) {
-  test(`a password with a byte-order mark, in ${encoding}`, async (t) => {
-    const cluster = writeCluster(t.testdir(), planCluster({ cluster: "main", binDir: "/", nodes: 1 }));
-    const file = path.resolve(cluster.dir, cluster.file.app.passwordFile);
-    writeFileSync(file, "\ufeffpäss\r\n", encoding);
-    t.equal(decodeURIComponent(new URL(appUrl(cluster, findNode(cluster, "n1"))).password), "päss");
-    t.equal(new SecretFile(file).value, "päss");
-  });
-}
+test("a password with a byte-order mark", async (t) => {
+  const cluster = writeCluster(t.testdir(), planCluster({ cluster: "main", binDir: "/", nodes: 1 }));
+  const file = path.resolve(cluster.dir, cluster.file.app.passwordFile);
+  writeFileSync(file, "\ufeffpäss\r\n");
+  t.equal(decodeURIComponent(new URL(appUrl(cluster, findNode(cluster, "n1"))).password), "päss");
+  t.equal(new SecretFile(file).value, "päss");
+});

@@ -1,80 +1,51 @@
-/** Points in time, as people, PostgreSQL and Quorate write them. Commits are stamped in microseconds, so these are. */
+/** Points in time, as ISO 8601, PostgreSQL and Quorate write them. Commits are stamped in microseconds, so these are. */
 import { parseDuration } from "./duration.ts";
-import { offsetMs } from "./time-zone.ts";
 
 /** For error messages. */
 export const momentExamples =
   '"2026-11-21 13:05:31" (UTC), "2026-11-21 14:05 +01", "2026-11-21 14:05 Europe/Berlin" or "2 hours ago"';
 
-const dayMs = 86_400_000;
 const maxLength = 100;
-const months = "january february march april may june july august september october november december".split(
-  " ",
-);
-const weekday = /^(mon|tues?|wed(nes)?|thu(rs?)?|fri|sat(ur)?|sun)(day)? /;
-const clock = /(?:^| )(\d{1,2}):(\d\d)(?::(\d\d)(?:\.(\d+))?)?(?: ?([ap])m\b)?/;
 
-/** The start of the day in UTC. A form like 03/04/2026 is refused: countries differ on what it means. */
-function dayOf(text: string, nowMs: number | undefined): number | undefined {
-  const daysAgo = ["today", "yesterday"].indexOf(text);
-  if (daysAgo >= 0) {
-    return nowMs === undefined ? undefined : (Math.floor(nowMs / dayMs) - daysAgo) * dayMs;
+/** Temporal alone would take "13" for 13:00, and second 60 for second 59. */
+const dayTimeAndZone =
+  /^(\d{4}-\d\d-\d\d|\d{8}|today|yesterday)(?:[t ](\d\d?:\d\d(?::[0-5]\d(?:\.\d+)?)?|\d{4}[0-5]\d(?:\.\d+)?)(?: ?([+-].+|z|utc|gmt)| (\S+))?| (\S+))?$/;
+
+/**
+ * The zone as Temporal names it. Abbreviations are refused, because several have more than one meaning. Temporal would
+ * also read CET as a zone with summer time, and PostgreSQL as a fixed offset.
+ */
+function zoneOf(text: string): string | undefined {
+  if (["z", "utc", "gmt"].includes(text)) {
+    return "UTC";
   }
-  const {
-    year,
-    month = "",
-    day,
-  } = [
-    /^(?<year>\d{4})([-/.])(?<month>\d\d?|[a-z]+)\2(?<day>\d\d?)$/,
-    /^(?<year>\d{4})(?<month>\d\d)(?<day>\d\d)$/,
-    /^(?<day>\d\d?)[ -](?<month>[a-z]+)[ -](?<year>\d{4})$/,
-    /^(?<month>[a-z]+) (?<day>\d\d?) (?<year>\d{4})$/,
-  ]
-    .map((form) => form.exec(text)?.groups)
-    .find(Boolean) ?? {};
-  const named = months.findIndex((name) => month.length >= 3 && name.startsWith(month));
-  const index = named >= 0 ? named : Number(month) - 1;
-  const date = new Date(Date.UTC(Number(year), index, Number(day)));
-  // Date makes 1 December of 31 November.
-  return Number(year) >= 1900 && date.getUTCMonth() === index ? date.getTime() : undefined;
+  const isZone = text.includes("/") || /^[+-](\d|(0\d|1[0-5])(:?\d\d)?)$/.test(text);
+  return isZone ? text.replace(/^([+-])(\d)$/, "$10$2") : undefined;
 }
 
-/** Microseconds since midnight. */
-function timeOfDay([, hours, minutes, seconds = "0", fraction = "0", half]: RegExpExecArray):
-  | number
-  | undefined {
-  const hour = half === undefined ? Number(hours) : (Number(hours) % 12) + (half === "p" ? 12 : 0);
-  const micros =
-    ((hour * 60 + Number(minutes)) * 60 + Number(seconds)) * 1e6 + Math.round(Number(`0.${fraction}e6`));
-  const fits = Number(minutes) < 60 && Number(seconds) <= 60 && (half === undefined || Number(hours) <= 12);
-  return fits && micros <= dayMs * 1000 ? micros : undefined;
-}
-
-function absolute(words: string, nowMs: number | undefined): bigint | undefined {
-  const text = words
-    .replace(weekday, "")
-    .replace(/^(\d{8})[t ](\d\d)(\d\d)(\d\d)/, "$1 $2:$3:$4")
-    .replace(/(?<=\d)t(?=\d)| at /, " ");
-  const found = clock.exec(text);
-  // Without a time of day, only the last word may be a zone.
-  const [, dateOnly = text, zoneOnly = ""] =
-    (dayOf(text, nowMs) === undefined && /^(.+) (\S+)$/.exec(text)) || [];
-  let date = found === null ? dateOnly : text.slice(0, found.index);
-  let after = (found === null ? zoneOnly : text.slice(found.index + found[0].length))
-    .split(" ")
-    .filter(Boolean);
-  // `date` puts the year behind the time, and Go names the zone behind its offset.
-  const year = after.find((word) => /^\d{4}$/.test(word));
-  if (year !== undefined) {
-    [date, after] = [`${date} ${year}`, after.filter((word) => word !== year)];
-  }
-  const [day, micros] = [dayOf(date, nowMs), found === null ? 0 : timeOfDay(found)];
-  if (day === undefined || micros === undefined) {
+function absolute(text: string, nowMs: number | undefined): bigint | undefined {
+  const [, day = "", time = "00:00", ...zones] = dayTimeAndZone.exec(text) ?? [];
+  const zone = zoneOf(zones.find(Boolean) ?? "utc");
+  const daysAgo = ["today", "yesterday"].indexOf(day);
+  if (zone === undefined || (daysAgo >= 0 && nowMs === undefined)) {
     return undefined;
   }
-  const offsets = new Set(after.map((zone) => offsetMs(zone, day + Math.floor(micros / 1000))));
-  const [offset] = after.length === 0 ? [0] : offsets;
-  return offset === undefined || offsets.size > 1 ? undefined : BigInt(day - offset) * 1000n + BigInt(micros);
+  try {
+    const date =
+      daysAgo < 0
+        ? Temporal.PlainDate.from(day)
+        : Temporal.Instant.fromEpochMilliseconds(Math.floor(nowMs ?? 0))
+            .toZonedDateTimeISO("UTC")
+            .toPlainDate()
+            .subtract({ days: daysAgo });
+    const wall = Temporal.PlainDateTime.from(`${date}T${time.replace(/^\d:/, "0$&")}`);
+    // As in PostgreSQL, an hour that occurs twice is the second one.
+    const zoned = wall.toZonedDateTime(zone, { disambiguation: "later" });
+    // The clocks never showed a time in the hour that they skip.
+    return wall.equals(zoned) ? zoned.toInstant().round("microsecond").epochNanoseconds / 1000n : undefined;
+  } catch {
+    return undefined; // There is no such day, time or zone.
+  }
 }
 
 /**
@@ -85,7 +56,7 @@ export function parseMoment(text: string, nowMs?: number): bigint | undefined {
   if (text.length > maxLength) {
     return undefined;
   }
-  const words = text.toLowerCase().replaceAll(", ", " ").trim().split(/\s+/).join(" ");
+  const words = text.toLowerCase().trim().split(/\s+/).join(" ");
   const ago = words
     .replace(/^now$/, "0 ago")
     .replace(/^yesterday$/, "1 day ago")
@@ -101,7 +72,8 @@ export function parseMoment(text: string, nowMs?: number): bigint | undefined {
 
 /** As PostgreSQL reads it under any settings: 2026-11-21 13:05:31.120+00, with six digits if they are needed. */
 export function formatMoment(micros: bigint): string {
-  const rest = ((micros % 1000n) + 1000n) % 1000n;
-  const upToMs = new Date(Number((micros - rest) / 1000n)).toISOString().replace("T", " ").slice(0, -1);
-  return `${upToMs}${rest === 0n ? "" : String(rest).padStart(3, "0")}+00`;
+  return Temporal.Instant.fromEpochNanoseconds(micros * 1000n)
+    .toString({ fractionalSecondDigits: micros % 1000n === 0n ? 3 : 6 })
+    .replace("T", " ")
+    .replace("Z", "+00");
 }

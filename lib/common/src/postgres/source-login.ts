@@ -49,6 +49,27 @@ export function loginConfig(login: Login, usesTls: boolean): pg.ClientConfig {
   return needsChannelBinding === true ? requireChannelBinding(config) : config;
 }
 
-/** The server has no TLS, or its pg_hba.conf wants the other kind of connection. */
-export const wantsOtherKind = (error: unknown): boolean =>
-  codeOf(error) === "28000" || /does not support SSL/.test(messageOf(error));
+const hasNoTls = (error: unknown): boolean => /does not support SSL/.test(messageOf(error));
+
+/**
+ * Calls `connect` with the kind of connection that sslmode asks for. With "prefer" and "allow" it then tries the other
+ * kind, if the server has no TLS or its pg_hba.conf refuses the first kind.
+ */
+export async function connectBySslMode<T>(
+  login: Login,
+  connect: (config: pg.ClientConfig) => Promise<T>,
+): Promise<T> {
+  // libpq never uses TLS on a Unix socket.
+  const sslmode = login.source.host.startsWith("/") ? "disable" : login.source.sslmode;
+  const usesTls = sslmode !== "disable" && sslmode !== "allow";
+  try {
+    return await connect(loginConfig(login, usesTls));
+  } catch (first) {
+    if (!["prefer", "allow"].includes(sslmode) || !(codeOf(first) === "28000" || hasNoTls(first))) {
+      throw first;
+    }
+    return await connect(loginConfig(login, !usesTls)).catch((second: unknown) =>
+      Promise.reject(hasNoTls(second) ? first : second),
+    );
+  }
+}

@@ -2,7 +2,7 @@
 import path from "node:path";
 import { hostPort, messageOf } from "@quorate/common";
 import { ownSession } from "@quorate/common/postgres/local-sql.ts";
-import { loginConfig, wantsOtherKind } from "@quorate/common/postgres/source-login.ts";
+import { connectBySslMode } from "@quorate/common/postgres/source-login.ts";
 import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import { majors } from "@quorate/config/majors.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -39,21 +39,10 @@ const identitySql = `select pg_catalog.current_setting('server_version_num')::in
 
 /** The result logs in as the URL says, without settings that need a superuser or a recent version. */
 async function identify(login: Login, name: string): Promise<Identity & { readonly plain: Sql }> {
-  const { host, sslmode } = login.source;
-  const attempt = async (usesTls: boolean) => {
-    using plain = new Sql(() => ({
-      ...loginConfig(login, usesTls),
-      database: "postgres",
-      application_name: name,
-    }));
+  return connectBySslMode(login, async (config) => {
+    using plain = new Sql(() => ({ ...config, database: "postgres", application_name: name }));
     return { ...(await plain.row<Identity>(identitySql)), plain };
-  };
-  const isSocket = host.startsWith("/");
-  const triesTls = !isSocket && sslmode !== "disable" && sslmode !== "allow";
-  const mayChange = !isSocket && (sslmode === "allow" || sslmode === "prefer");
-  return attempt(triesTls).catch((error: unknown) =>
-    mayChange && wantsOtherKind(error) ? attempt(!triesTls) : Promise.reject(error),
-  );
+  });
 }
 
 /** Of several hosts, the first one that answers and is no standby counts. */

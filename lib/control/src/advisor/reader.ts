@@ -1,7 +1,7 @@
 /** A session that can't harm a busy database: it only reads, holds no lock between statements, and gives up soon. */
 
 import { hostPort, messageOf } from "@quorate/common";
-import { loginConfig, wantsOtherKind } from "@quorate/common/postgres/source-login.ts";
+import { connectBySslMode } from "@quorate/common/postgres/source-login.ts";
 import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { parseSources } from "../import/url.ts";
@@ -55,16 +55,9 @@ export class Reader implements AsyncDisposable {
   static async at(url: string, passwordFile: string | undefined): Promise<Reader> {
     const problems: string[] = [];
     for (const login of parseSources(url, passwordFile, process.env, { takesSocket: true })) {
-      const { host, port, database, sslmode } = login.source;
-      const usesTls = !host.startsWith("/") && sslmode !== "disable" && sslmode !== "allow";
+      const { host, port, database } = login.source;
       try {
-        return await Reader.open(loginConfig(login, usesTls)).catch((error: unknown) =>
-          /^(prefer|allow)$/.test(sslmode) && wantsOtherKind(error)
-            ? Reader.open(loginConfig(login, !usesTls)).catch((second: unknown) =>
-                Promise.reject(usesTls ? second : error),
-              )
-            : Promise.reject(error),
-        );
+        return await connectBySslMode(login, Reader.open);
       } catch (error) {
         problems.push(`can't connect to ${hostPort(host, port)}/${database}: ${messageOf(error)}`);
       }

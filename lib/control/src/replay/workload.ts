@@ -1,7 +1,7 @@
 /** Reads a recorded workload from its file, a line at a time, and chooses the statements that are replayed. */
 import { createReadStream, statSync } from "node:fs";
 import { open } from "node:fs/promises";
-import { codeOf, encodingOf, messageOf, parseMoment } from "@quorate/common";
+import { codeOf, messageOf, parseMoment } from "@quorate/common";
 import {
   changesOnlySession,
   type Entry,
@@ -18,7 +18,6 @@ import { bad } from "../error-codes.ts";
 export type Workload = {
   readonly file: string;
   readonly bytes: number;
-  readonly encoding: string;
   readonly isLog: boolean;
 };
 
@@ -55,8 +54,7 @@ export async function openWorkload(file: string): Promise<Workload> {
     }
     await using handle = await open(file);
     const { buffer, bytesRead } = await handle.read(Buffer.alloc(headBytes), 0, headBytes, 0);
-    const encoding = encodingOf(buffer.subarray(0, bytesRead));
-    const head = new TextDecoder(encoding).decode(buffer.subarray(0, bytesRead));
+    const head = new TextDecoder().decode(buffer.subarray(0, bytesRead));
     const format = formatOf(head.split("\n"));
     const problem =
       (head.startsWith("\x1f\ufffd") && "it is compressed, so unpack it first") ||
@@ -65,22 +63,22 @@ export async function openWorkload(file: string): Promise<Workload> {
     if (problem !== false) {
       throw new Error(problem);
     }
-    return { file, bytes: stat.size, encoding, isLog: format === "log" };
+    return { file, bytes: stat.size, isLog: format === "log" };
   } catch (error) {
     throw bad(`can't read the workload ${file}: ${messageOf(error)}`);
   }
 }
 
-export async function* entriesOf({ file, bytes, encoding, isLog }: Workload): AsyncGenerator<Entry> {
+export async function* entriesOf({ file, bytes, isLog }: Workload): AsyncGenerator<Entry> {
   const reader = isLog ? new LogReader() : new ScriptReader();
   // A log may have lines of databases with other encodings.
-  const decoder = new TextDecoder(encoding, { fatal: !isLog });
+  const decoder = new TextDecoder("utf-8", { fatal: !isLog });
   let [rest, line] = ["", 0];
   try {
     for await (const chunk of bytes === 0 ? [] : createReadStream(file, { end: bytes - 1 })) {
       const text = decoder.decode(chunk, { stream: true });
       if (!isLog && text.includes("\0")) {
-        throw bad(`${file} is neither SQL nor a log, because it has a zero byte`);
+        throw bad(`${file} is neither SQL nor a log, because it has a zero byte. Save SQL as UTF-8`);
       }
       // A crash may leave zeros in a log, and the protocol allows none in a statement.
       const lines = text.replaceAll("\0", "").split("\n");
@@ -93,9 +91,7 @@ export async function* entriesOf({ file, bytes, encoding, isLog }: Workload): As
     rest += decoder.decode();
   } catch (error) {
     throw codeOf(error) === "ERR_ENCODING_INVALID_ENCODED_DATA"
-      ? bad(
-          `${file} is not ${encoding.toUpperCase()}${line === 0 ? "" : ` after line ${line}`}: save the file as UTF-8`,
-        )
+      ? bad(`${file} is not UTF-8${line === 0 ? "" : ` after line ${line}`}: save the file as UTF-8`)
       : error;
   }
   yield* [...(rest === "" ? [] : reader.read(rest, line + 1)), ...reader.finish()];

@@ -4,28 +4,24 @@ import { writeFile } from "node:fs/promises";
 import path from "node:path";
 import { rootCertificates } from "node:tls";
 import { hostPort } from "@quorate/common";
-import { loginConfig, wantsOtherKind } from "@quorate/common/postgres/source-login.ts";
+import { connectBySslMode, loginConfig } from "@quorate/common/postgres/source-login.ts";
 import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import pg from "pg";
 import { formerLeader } from "../leaders.ts";
 import { clientConfig, type Server } from "../server.ts";
 import { leftOutSessionSql } from "./left-out.ts";
 
-async function admits(name: string, config: pg.ClientConfig): Promise<boolean> {
-  const client = new pg.Client(await clientConfig({ name, isOurs: false, address: async () => config }));
-  client.on("error", () => undefined);
-  try {
-    await client.connect();
-    return true;
-  } catch (error) {
-    if (wantsOtherKind(error)) {
-      return false;
-    }
+/** Connects once, to learn whether the server admits us with TLS or without. */
+function admitsWithTls(name: string, spec: ImportSpec): Promise<boolean> {
+  return connectBySslMode(spec, async (config) => {
+    const client = new pg.Client(await clientConfig({ name, isOurs: false, address: async () => config }));
+    client.on("error", () => undefined);
+    await client.connect().finally(() => void client.end().catch(() => undefined));
+    return config.ssl !== false;
+  }).catch((error: unknown) => {
     // Frozen text: programs read it (docs/internals/errors-in-code.md).
     throw new Error(`can't connect to ${name}`, { cause: error });
-  } finally {
-    void client.end().catch(() => undefined);
-  }
+  });
 }
 
 /** With the old server at this address. */
@@ -51,7 +47,7 @@ export function oldServer(spec: ImportSpec, shard?: string): Server {
     isOurs: false,
     sessionSql: leftOutSessionSql(spec),
     async address() {
-      usesTls ??= (await admits(name, loginConfig(spec, triesTls))) ? triesTls : !triesTls;
+      usesTls ??= await admitsWithTls(name, spec);
       return loginConfig(spec, usesTls);
     },
   };
