@@ -7,6 +7,17 @@ import { withPart } from "./marks.ts";
 /** Most commands take all of these, so they are listed once, first. */
 const whichCluster = ["--dir", "--at", "--cert", "--shard", "--tenant", "--twin"];
 
+/** These do the job of another command, so they stand in its entry, with this explanation. */
+const otherNames: Readonly<Record<string, readonly [of: string, text: string]>> = {
+  "leader switchover": ["switchover", "another name for this command"],
+  "leader failover": ["failover", "another name for this command"],
+  "import check": [
+    "import",
+    "run the checks of --dry-run, without showing the steps, and exit with code 1 if something blocks the import",
+  ],
+  "fleet psql": ["psql", "this command with --superuser --tenant DATABASE, which wakes the database first"],
+};
+
 /** An option or an argument. */
 type Parameter = { readonly name: string; readonly form: string; readonly text: string };
 
@@ -75,11 +86,24 @@ function familyOf(verb: Command, isShared: (each: Parameter) => boolean): Parame
     : optionsOf(verb).filter((each) => isShared(each) && family.every((v) => isAmong(optionsOf(v), each)));
 }
 
-const signatureOf = (verb: Command): string =>
-  [verb.name(), verb.description(), ...[...argumentsOf(verb), ...optionsOf(verb)].map(keyOf)].join("\n");
+const usageOf = (verb: Command): string =>
+  [...wordsOf(verb), ...argumentsOf(verb).map(({ name }) => name)].join(" ");
+
+function otherNamesOf(verb: Command, program: Command): string[] {
+  return verbsOf(program).flatMap((other) => {
+    const [of, text] = otherNames[wordsOf(other).join(" ")] ?? [];
+    return of === wordsOf(verb).join(" ") ? `  - **${code(usageOf(other))}**: ${text}` : [];
+  });
+}
+
 const namesOf = (list: readonly Parameter[]): string => code(list.map(({ name }) => name).join(" "));
 
-function renderJob(heading: string, verbs: readonly Command[], common: readonly Parameter[]): string[] {
+function renderJob(
+  program: Command,
+  heading: string,
+  verbs: readonly Command[],
+  common: readonly Parameter[],
+): string[] {
   const shared = sharedBy(verbs.map(optionsOf)).filter((each) => !isAmong(common, each));
   // A name has one meaning in a group: its own comes before the common one.
   const known = [...shared, ...common.filter(({ name }) => !shared.some((each) => each.name === name))];
@@ -88,10 +112,7 @@ function renderJob(heading: string, verbs: readonly Command[], common: readonly 
   const families = new Set<string>();
   const lines: string[] = [];
   for (const verb of verbs) {
-    const usage = [...wordsOf(verb), ...argumentsOf(verb).map(({ name }) => name)].join(" ");
-    const original = verbs.find((other) => signatureOf(other) === signatureOf(verb)) ?? verb;
-    if (original !== verb) {
-      lines.push(`- **${code(usage)}**: the same as ${code(wordsOf(original).join(" "))}`);
+    if (wordsOf(verb).join(" ") in otherNames) {
       continue;
     }
     const ofFamily = familyOf(verb, isShared);
@@ -104,7 +125,7 @@ function renderJob(heading: string, verbs: readonly Command[], common: readonly 
     const none = verb.options.some(({ long = "" }) => whichCluster.includes(long))
       ? ""
       : " (none of the six)";
-    lines.push(`- **${code(usage)}**${also}${none}: ${escaped(verb.description())}`);
+    lines.push(`- **${code(usageOf(verb))}**${also}${none}: ${escaped(verb.description())}`);
     // "the name of the node" says no more than the argument's own name.
     for (const argument of argumentsOf(verb).filter(({ text }) => !/^the name of the \w+$/.test(text))) {
       if (!explained.has(keyOf(argument))) {
@@ -113,6 +134,7 @@ function renderJob(heading: string, verbs: readonly Command[], common: readonly 
       explained.add(keyOf(argument));
     }
     lines.push(...options.filter((each) => !isShared(each)).map((each) => `  - ${renderParameter(each)}`));
+    lines.push(...otherNamesOf(verb, program));
   }
   return [
     `### ${heading.replace(/:$/, "")}`,
@@ -145,7 +167,7 @@ function renderCommands(program: Command): string {
     "Commands of several groups share these:",
     "",
     ...renderList(common),
-    ...groups.flatMap(({ heading, verbs }) => renderJob(heading, verbs, [...parameters, ...common])),
+    ...groups.flatMap(({ heading, verbs }) => renderJob(program, heading, verbs, [...parameters, ...common])),
   ].join("\n");
 }
 

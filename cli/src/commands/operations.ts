@@ -218,11 +218,17 @@ function addClusterOperations(cluster: Command): void {
       "quorate cluster set work_mem=16MB",
     ),
   )
-    .argument("[settings...]", "the settings, each written as name=value", parseSetting, {})
+    .argument(
+      "[settings...]",
+      "the settings, each written as name=value or --value name=value",
+      parseSetting,
+      {},
+    )
     .addOption(
       new Option("--value <name=value>", "another way to give a setting (repeatable)")
         .argParser(parseSetting)
-        .default({}, ""),
+        .default({}, "")
+        .hideHelp(),
     )
     .addOption(
       new Option("--unset <name>", "reset a setting to its default (repeatable)")
