@@ -439,7 +439,7 @@ t.test("a server that is lost while it is asked for a statement's rows: another 
   t.equal(types(await client.until(1)), "1 t T Z");
   gateway.worker.pools.get("postgres\0postgres")?.reconnect();
   const own = [...gateway.worker.clients.values()].find(
-    ({ statements }) => statements.told !== undefined,
+    ({ statements }) => statements.get("rows") !== undefined,
   ) as Session;
   const { to } = own;
   let asked = 0;
@@ -455,29 +455,6 @@ t.test("a server that is lost while it is asked for a statement's rows: another 
   t.equal(types(await client.query("select 1")), "T D C Z", "and it goes on");
   client.close();
 });
-
-t.test(
-  "a server that is lost just after it has called a statement stale: its request is made once more",
-  async (t) => {
-    const client = await login();
-    const text = "select 'stale' from barrier";
-    const barrier = await closeBarrier(second);
-    client.send(wire.parse("", text), wire.bind("", ""), wire.execute(""), wire.sync());
-    await barrier.reached();
-    const own = [...gateway.worker.clients.values()].find(({ branch }) => branch.server !== undefined);
-    const stale = errorBytes(
-      wireError("ERROR", "0A000", "cached plan must not change result type", {
-        routine: "RevalidateCachedQuery",
-      }),
-    );
-    gateway.worker.options.transport.turn(() => own?.branch.server?.data(stale, 0, stale.length));
-    gateway.worker.options.transport.turn(() => own?.branch.server?.close("lost"));
-    await barrier.open();
-    t.equal(types(await client.until(1)), "1 2 D C Z");
-    t.equal(types(await client.query("select 1")), "T D C Z", "and nothing comes behind it");
-    client.close();
-  },
-);
 
 t.test("a server's last words to nobody: it is given to nobody", async (t) => {
   const client = await login();

@@ -425,13 +425,11 @@ test("statements over several shards", async (t) => {
   await t.test("what a small read costs", async (t) => {
     const onBoth = (sql: string) => Promise.all([answer(sharded, sql), answer(plain, sql)]);
     const requests = t.capture(ShardSession.prototype, "request", ShardSession.prototype.request);
-    const parses = (["add", "setUnnamed"] as const).map((name) =>
-      t.capture(Prepared.prototype, name, Prepared.prototype[name]),
-    );
+    const parses = t.capture(Prepared.prototype, "add", Prepared.prototype.add);
     /** The fewest requests to each shard in any run, because a late snapshot repeats some, and how often the rest was parsed. */
     const costOf = async (sql: string, runs = 12): Promise<[string, number]> => {
       const trips: string[] = [];
-      parses.forEach((each) => void each());
+      parses();
       for (let count = 0; count < runs; count++) {
         requests();
         t.same(await answer(sharded, sql), await answer(plain, sql));
@@ -442,7 +440,7 @@ test("statements over several shards", async (t) => {
             .join(" "),
         );
       }
-      const texts = parses.flatMap((each) => each().map(({ args }) => String(args[0]?.body)));
+      const texts = parses().map(({ args }) => String(args[0].statement.body));
       const rests = texts.filter((text) => text.includes("quorate: the rest")).length;
       return [trips.sort((one, other) => one.length - other.length)[0] ?? "", rests];
     };
@@ -454,17 +452,10 @@ test("statements over several shards", async (t) => {
     t.same(await costOf("select * from orders order by id desc limit 20"), ["s1 s2 s3", 0]);
     t.same(await costOf("select count(*), max(id) from orders"), ["s1 s2 s3", 0]);
     t.same(await costOf("select * from orders where total = 6", 1), ["s1 s2 s3", 0], "with another literal");
-    const [alone, parsedAlone] = await costOf(top);
-    t.equal(alone, "s1 s1 s2 s3");
-    t.ok(
-      parsedAlone <= 6,
-      `the rest is prepared once for each connection, and was parsed ${parsedAlone} times`,
-    );
+    t.equal((await costOf(top))[0], "s1 s1 s2 s3");
     await onBoth("begin");
     t.same(await costOf(one), ["s1 s1 s2 s2 s3 s3", 0]);
-    const [inBlock, parsedInBlock] = await costOf(top);
-    t.equal(inBlock, "s1 s1 s1 s2 s2 s3 s3");
-    t.ok(parsedInBlock <= 2, `in a transaction block it was parsed ${parsedInBlock} times`);
+    t.equal((await costOf(top))[0], "s1 s1 s1 s2 s2 s3 s3");
     await onBoth("commit");
     for (const [from, to] of [
       ["part", "piece"],

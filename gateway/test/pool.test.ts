@@ -6,7 +6,7 @@ import { limitsFor } from "../src/backend/limits-for.ts";
 import { Pool } from "../src/backend/pool.ts";
 import type { PoolHost } from "../src/backend/pool-host.ts";
 import { noSettings, nothingReported, settingsOf } from "../src/backend/settings.ts";
-import { Statements } from "../src/backend/statements.ts";
+import { Statement, Statements } from "../src/backend/statements.ts";
 import type { Waiter } from "../src/backend/waiters.ts";
 import { parseConfig } from "../src/config/config.ts";
 import { plainWrite } from "../src/facts/statement-facts.ts";
@@ -80,7 +80,7 @@ t.test("what clients make up takes no more memory the longer it is", async (t) =
   const text = Buffer.alloc(1_000_000, 0x78);
   for (let each = 0; each < 200; each++) {
     text.writeInt32LE(each + 0x1010_1010);
-    statements.intern(text, 0, text.length, "", () => plainWrite);
+    statements.intern(text, 0, text.length, { of: () => plainWrite });
   }
   t.ok(statements.size < 70, `${statements.size} statements of a megabyte are kept`);
 });
@@ -158,35 +158,22 @@ t.test("a connection whose client read too slowly is read again for the next one
   t.end();
 });
 
-t.test(
-  "statements of single transactions take one place for each text, and are never mixed up",
-  async (t) => {
-    const statements = new Statements();
-    let analysed = 0;
-    const intern = (text: string, key: string) => {
-      const body = Buffer.from(`${text}\0\0\0`);
-      return statements.intern(body, 0, body.length, key, () => {
-        analysed++;
-        return plainWrite;
-      });
-    };
-    for (const text of ["select 1", `select 1 ${"-".repeat(2_000)}`]) {
-      const [before, shared] = [statements.size, intern(text, "")];
-      const own = Array.from({ length: 500 }, (_, at) => intern(text, `7 ${at}/1`));
-      t.equal(statements.size - before, 2);
-      t.equal(new Set([shared, ...own].map(({ serverName }) => String(serverName))).size, 501);
-      t.same(new Set(own.map(({ seen }) => seen)), new Set([1]));
-      t.equal(intern(text, "7 499/1"), own.at(-1), "a transaction finds its statement again");
-      t.equal(intern(text, ""), shared);
-      const renewed = own.slice(0, 2).map((each) => statements.renew(each));
-      t.same(
-        renewed.map(({ parseKey }) => parseKey),
-        ["7 0/1", "7 1/1"],
-      );
-    }
-    t.equal(analysed, 4, "each text is read once for all transactions");
-    const malformed = Buffer.from("select 2\0\0\0\x000");
-    statements.intern(malformed, 0, malformed.length, "", () => plainWrite);
-    t.equal(String(intern("select 2", "7 1/1").body), "select 2\0\0\0", "further bytes are nobody else's");
-  },
-);
+t.test("a text is analysed once, and only statements with the same settings have one name", async (t) => {
+  const statements = new Statements();
+  let analysed = 0;
+  const of = () => {
+    analysed++;
+    return plainWrite;
+  };
+  const nameOf = (text: string, key: string): string => {
+    const body = Buffer.from(`${text}\0\0\0`);
+    return String(new Statement(statements.intern(body, 0, body.length, { of }), key).serverName);
+  };
+  for (const text of ["select 1", `select 1 ${"-".repeat(2_000)}`]) {
+    const shared = nameOf(text, "");
+    const own = Array.from({ length: 500 }, (_, at) => nameOf(text, `7 ${at}/1`));
+    t.equal(new Set([shared, nameOf(text, "another path"), ...own]).size, 502);
+    t.equal(nameOf(text, ""), shared);
+  }
+  t.same([analysed, statements.size], [2, 2]);
+});

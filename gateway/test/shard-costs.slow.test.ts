@@ -6,7 +6,6 @@
 import { promiseHooks } from "node:v8";
 import { poll } from "@quorate/common";
 import { type Test, test } from "tap";
-import { Prepared } from "../src/backend/prepared.ts";
 import { Statements } from "../src/backend/statements.ts";
 import { plainRead } from "../src/facts/statement-facts.ts";
 import { lineOf } from "../src/shards/connections/probe-line.ts";
@@ -231,32 +230,6 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
   });
 }
 
-test("a statement is prepared again when definitions have changed, and not each second", async (t) => {
-  const { shards, ask } = await start(t, protocols["simple"] as (sql: string) => Buffer[]);
-  const made = t.capture(Prepared.prototype, "add", Prepared.prototype.add);
-  const preparationsIn = async (seconds: number, to = ask): Promise<number> => {
-    for (let count = 0; count < seconds; count++) {
-      shards.transport.advance(1_001);
-      await to(
-        wire.parse("", "SELECT n FROM t WHERE id = $1"),
-        wire.bind("", "", ["2"]),
-        wire.execute(""),
-        wire.sync(),
-      );
-    }
-    return made().filter(({ args }) => args[0].infersTypes).length;
-  };
-  await preparationsIn(8);
-  t.equal(await preparationsIn(10), 0);
-  shards.map.schemaVersion++;
-  t.ok((await preparationsIn(8)) > 0);
-  t.equal(await preparationsIn(10), 0);
-  t.equal(await preparationsIn(60), 1, "a change past the map is noticed, too");
-  const plain = await shards.login("plain");
-  await preparationsIn(2, plain);
-  t.equal(await preparationsIn(10, plain), 10, "control: nothing tells of changes in an unsharded database");
-});
-
 test("probes go without SQL, once their connection is known", async (t) => {
   const { shards, trips, once } = await start(t, protocols["simple"] as (sql: string) => Buffer[]);
   const line = lineOf([...shards.worker.pools.values()][0] as never, shards.transport);
@@ -278,13 +251,13 @@ test("probes go without SQL, once their connection is known", async (t) => {
 test("a shard session finds statements that take turns without making a string of them", async (t) => {
   const statements = new Statements();
   const bodies = [add(1), get(1), "BEGIN"].map((sql) => Buffer.from(`${sql}\0\0\0`));
-  const intern = (key = "") =>
-    bodies.map((body) => statements.intern(body, 0, body.length, key, () => plainRead));
+  const intern = (among = statements) =>
+    bodies.map((body) => among.intern(body, 0, body.length, { of: () => plainRead }));
   const first = intern();
   const slices = bodies.map((body) => t.capture(body, "latin1Slice", body.latin1Slice));
   const count = () => slices.flatMap((calls) => calls()).length;
   t.ok(intern().every((each, at) => each === first[at]));
   t.equal(count(), 0);
-  t.notOk(intern("another path").some((each) => first.includes(each)));
+  t.notOk(intern(new Statements()).some((each) => first.includes(each)));
   t.equal(count(), 3, "control");
 });

@@ -1,14 +1,13 @@
 // needs: postgres
-/** Statements are shared by their texts: whoever parses one anew gets a new plan, as on a connection of its own. */
+/** Whoever parses a statement gets the present definitions and a new plan, as on a connection of its own. */
 
-import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import t from "tap";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, type Received, wire } from "./lib/raw-client.ts";
-import { answerOf, extended } from "./lib/scene.ts";
+import { answerOf, extended, unsynced } from "./lib/scene.ts";
 
 const postgres = await startPostgres();
 t.teardown(() => postgres.stop());
@@ -80,19 +79,15 @@ t.test(
   },
 );
 
-t.test(
-  "after they have changed elsewhere, the first is told, as PostgreSQL would; then it is known",
-  async (t) => {
-    t.equal(await describe(first, "g"), "1 t T 2 D C Z");
-    await postgres.sql("drop table thing; create table thing (x date); insert into thing values (now())");
-    const second = await login();
-    t.equal(await describe(second, "e"), "1 t E 0A000 Z");
-    t.equal(await describe(second, "f"), "1 t T 2 D C Z");
-    second.close();
-  },
-);
+t.test("after they have changed elsewhere, too", async (t) => {
+  t.equal(await describe(first, "g"), "1 t T 2 D C Z");
+  await postgres.sql("drop table thing; create table thing (x date); insert into thing values (now())");
+  const second = await login();
+  t.equal(await describe(second, "e"), "1 t T 2 D C Z");
+  second.close();
+});
 
-t.test("what waits behind a request that is made again has its turn", async (t) => {
+t.test("what waits for a name that an earlier request gives has its turn", async (t) => {
   const client = await login();
   t.equal(await describe(client, "h"), "1 t T 2 D C Z");
   await postgres.sql("drop table thing; create table thing (x int); insert into thing values (1)");
@@ -170,7 +165,9 @@ t.test("rows of other types than the client was told of are never sent", async (
   await shape("text");
   two.worker.pools.get("postgres\0postgres")?.reconnect();
   for (const each of two.worker.clients.values()) {
-    each.statements.forgetTold();
+    for (const statement of each.statements.named?.values() ?? []) {
+      statement.rows = undefined;
+    }
   }
   t.equal(
     await elsewhere(...run("known")),
@@ -235,7 +232,9 @@ t.test("parameters have the types that the client was told of", async (t) => {
   );
   await anew("real");
   for (const client of one.worker.clients.values()) {
-    client.statements.forgetTold();
+    for (const statement of client.statements.named?.values() ?? []) {
+      statement.types = undefined;
+    }
   }
   t.equal(await ask(pooled, bindInt("more", 42), wire.execute("")), "2 C Z");
   t.not(
@@ -260,19 +259,69 @@ t.test("'now' and 'today' mean the time of each Parse", async (t) => {
   client.close();
 });
 
-t.test("parameters get a column's new type, also if it was changed past the gateway", async (t) => {
-  await postgres.sql("create table codes (code int)");
-  const client = await login();
-  const insert = () => {
-    const parse = wire.parse("", "insert into codes values ($1) returning code::text");
-    client.send(parse, wire.bind("", "", ["007"]), wire.execute(""), wire.sync());
-    return client.until(1).then(answerOf);
-  };
-  t.same([await insert(), await insert()], ["7", "7"]);
-  await postgres.sql("alter table codes alter code type text");
-  await t.resolves(poll(async () => (await insert()) === "007", { what: "the new type", timeoutMs: 10_000 }));
-  client.close();
-});
+const ask = async (client: RawClient, ...messages: Uint8Array[]): Promise<string | undefined> => {
+  client.send(...messages, wire.sync());
+  return answerOf(await client.until(1));
+};
+const bound = (name: string, ...values: string[]) => [wire.bind("", name, values), wire.execute("")];
+
+for (const name of ["", "named"]) {
+  t.test(`a new statement "${name}" has a column's new type, though it was changed elsewhere`, async (t) => {
+    await postgres.sql("drop table if exists codes; create table codes (code int)");
+    const [early, late] = [await login(), await login()];
+    t.teardown(() => [early, late].map((each) => each.close()));
+    const parse = (as: string) => wire.parse(as, "insert into codes values ($1) returning code::text");
+    for (const as of ["", "", "old"]) {
+      t.equal(await ask(early, parse(as), ...bound(as, "007")), "7");
+    }
+    await postgres.sql("alter table codes alter code type text");
+    t.equal(await ask(late, parse(name), ...bound(name, "007")), "007");
+    t.equal(await ask(early, ...bound("old", "007")), "7", "an old one keeps its types, as in PostgreSQL");
+    t.equal(await ask(late, ...bound(name, "007")), "007", "which doesn't affect the new one");
+  });
+
+  t.test(`a new statement "${name}" doesn't get the old result of an immutable function`, async (t) => {
+    await postgres.sql(`drop table if exists rates; create table rates as select 1 as rate;
+      create or replace function rate() returns int immutable language sql as 'select rate from rates'`);
+    const [early, late] = [await login(), await login()];
+    t.teardown(() => [early, late].map((each) => each.close()));
+    const parse = (as: string) => wire.parse(as, "select rate()");
+    for (const as of ["", "", "old"]) {
+      t.equal(await ask(early, parse(as), ...bound(as)), "1");
+    }
+    await postgres.sql("update rates set rate = 2");
+    t.equal(await ask(late, parse(name), ...bound(name)), "2");
+    await ask(late, wire.closeStatement(name), parse(name));
+    await ask(early, ...bound("old"));
+    await postgres.sql("update rates set rate = 3");
+    t.equal(await ask(late, ...bound(name)), "3", "it is planned at its own first Bind");
+  });
+}
+
+t.test(
+  "clients use one copy of a named statement, but not one that was read with other settings",
+  async (t) => {
+    const [one, other] = [await login(), await login()];
+    t.teardown(() => [one, other].map((each) => each.close()));
+    const sql = "select extract(month from '01/02/2020'::date)";
+    const parsedAt = () =>
+      ask(one, unsynced(`select max(prepare_time)::text from prepared where statement = $$${sql}$$`));
+    await postgres.sql("create view prepared as select * from pg_prepared_statements");
+    for (const client of [one, other]) {
+      t.equal(await ask(client, wire.parse("month", sql), ...bound("month")), "1");
+    }
+    const before = await parsedAt();
+    for (const client of [one, other, one]) {
+      t.equal(await ask(client, ...bound("month")), "1");
+    }
+    t.match(before, /^\d{4}-/);
+    t.equal(await parsedAt(), before);
+    await one.query("set datestyle = dmy");
+    gateway.worker.pools.get("postgres\0postgres")?.reconnect();
+    await ask(one, ...bound("month"));
+    t.equal(await ask(other, ...bound("month")), "1");
+  },
+);
 
 t.test("DEALLOCATE ALL in one client's function doesn't take statements from others", async (t) => {
   await postgres.sql("create function forget() returns void language sql as 'deallocate all'");

@@ -42,7 +42,12 @@ function addCounts(worker: AdminHost, add: AddMetric): void {
     })),
   );
   add("clients", "gauge", "Clients that are connected.", one(worker.clients.size));
-  add("statements", "gauge", "Prepared statements shared by clients.", one(worker.pools.statements.size));
+  add(
+    "statements",
+    "gauge",
+    "Texts of prepared statements that are remembered.",
+    one(worker.pools.statements.size),
+  );
   add(
     "statements_parsed_total",
     "counter",

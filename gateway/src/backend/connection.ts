@@ -3,13 +3,7 @@
  * input into messages, server-messages.ts interprets them, and answers.ts passes them on to the holder.
  */
 
-import {
-  closeCompleteBytes,
-  closeStatement,
-  parseCompleteBytes,
-  query,
-  terminateBytes,
-} from "@quorate/wire/build.ts";
+import { closeCompleteBytes, closeStatement, query, terminateBytes } from "@quorate/wire/build.ts";
 import { be, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { readErrorFields, type WireError } from "@quorate/wire/errors.ts";
 import type { Endpoint } from "../route/endpoint.ts";
@@ -151,7 +145,7 @@ export class Connection implements LinkOwner {
   // --- queries of our own: their answers go to `done`, never to the client
 
   internal(sql: string, done: (result: InternalResult) => void, endsTransaction = false): void {
-    this.statements.setUnnamed(undefined); // as any simple query does
+    this.statements.forgetUnnamed();
     this.internalMessages(query(sql), done, endsTransaction);
   }
 
@@ -251,11 +245,7 @@ export class Connection implements LinkOwner {
     const { ledger, answers } = this;
     for (;;) {
       const { head } = ledger;
-      if (head === owed.parseMade) {
-        if (answers.prelude()) {
-          answers.forward(parseCompleteBytes, 0, 5);
-        }
-      } else if (head === owed.closeMade) {
+      if (head === owed.closeMade) {
         if (answers.prelude()) {
           answers.forward(closeCompleteBytes, 0, 5);
         }

@@ -11,8 +11,6 @@ import type { Statement } from "./statements.ts";
 
 /** Errors that may not be for the client, as its request can be made again. */
 export type Trouble =
-  /** A statement's plan is stale. */
-  | { readonly kind: "stale"; readonly statement: Statement | undefined }
   /** The server's last words. */
   | { readonly kind: "ending"; readonly code: string }
   /** A follower has refused: the leader can be asked. */
@@ -55,10 +53,6 @@ export interface Holder {
   undo(name: string, statement: Statement | undefined): void;
   /** Its statements were to be made under its own names, which the server has ignored. */
   notNamed(): void;
-  /** The client is told of this statement's rows. */
-  described(statement: Statement, shape: number): void;
-  /** The client is told of the types of this statement's parameters. */
-  describedTypes(statement: Statement, types: Buffer): void;
   /** An error has come in front of the Sync that the client has yet to send, or what it waits for is known. */
   serverSkips(): void;
   /** ReadyForQuery has come; true holds it back, the client will be told later. */

@@ -13,7 +13,6 @@ export const owed = {
   functionCall: 2,
   parse: 3,
   parseHidden: 4,
-  parseMade: 5,
   bind: 6,
   describe: 7,
   execute: 8,
@@ -33,7 +32,7 @@ export const owed = {
 /** The server answers these with ReadyForQuery. */
 const endsRequest: ReadonlySet<number> = new Set([owed.query, owed.sync, owed.functionCall, owed.internal]);
 
-const madeKinds = (1 << owed.parseMade) | (1 << owed.closeMade) | (1 << owed.copyEnd);
+const madeKinds = (1 << owed.closeMade) | (1 << owed.copyEnd);
 
 /** What the server does with messages that come now. */
 export type Mode =
@@ -67,6 +66,7 @@ export class Ledger {
   #pushed = 0;
   #lastReset = 0;
   #lastChange = 0;
+  #lastSync = 0;
   #mode: Mode = "answering";
   /** For the few entries that name a tenant, by the value that `#pushed` had with them. */
   #tenants: Map<number, SettingValues> | undefined;
@@ -105,6 +105,7 @@ export class Ledger {
     }
     this.#mode = "answering";
     this.push(owed.sync);
+    this.#lastSync = this.#pushed;
   }
 
   /** The client has sent all data of a COPY. True: what Sync came before was ignored, another has to come. */
@@ -279,28 +280,14 @@ export class Ledger {
     return -1;
   }
 
-  /** Whether this statement is being prepared in a request whose Sync has been sent: it may fail yet. */
-  parsedBeforeSync(statement: Statement): boolean {
-    if (this.count(owed.sync) === 0) {
-      return false;
-    }
-    if (this.count(owed.parse) + this.count(owed.parseHidden) === 0) {
-      return false;
-    }
-    let sync = false;
-    for (let index = this.#length - 1; index >= 0; index--) {
-      const kind = this.kind(index);
-      if (kind === owed.sync) {
-        sync = true;
-      } else if (
-        sync &&
-        (kind === owed.parse || kind === owed.parseHidden) &&
-        this.statement(index) === statement
-      ) {
-        return true;
-      }
-    }
-    return false;
+  /** Identifies the entry that is pushed next. */
+  get nextPosition(): number {
+    return this.#pushed + 1;
+  }
+
+  /** Whether this entry, or the one after it, belongs to a request whose Sync has been sent: it may fail yet. */
+  isOwedBeforeSync(position: number): boolean {
+    return position < this.#lastSync && position + 1 > this.#pushed - this.#length;
   }
 
   /**
@@ -313,10 +300,7 @@ export class Ledger {
       if (kind === owed.query) {
         return true;
       }
-      if (
-        this.name(index) !== "" ||
-        (kind !== owed.parse && kind !== owed.parseMade && kind !== owed.closeMade)
-      ) {
+      if (this.name(index) !== "" || (kind !== owed.parse && kind !== owed.closeMade)) {
         continue;
       }
       this.#previous[(this.#head + index) & this.#mask] = statement;
@@ -332,9 +316,7 @@ export class Ledger {
 
   /** Nothing that the server answers is owed. */
   get onlyMade(): boolean {
-    return (
-      this.#length === this.count(owed.parseMade) + this.count(owed.closeMade) + this.count(owed.copyEnd)
-    );
+    return this.#length === this.count(owed.closeMade) + this.count(owed.copyEnd);
   }
 
   /** Nothing is owed to a client. */
@@ -387,6 +369,7 @@ export class Ledger {
     }
     this.#length--;
     this.#pushed--;
+    this.#lastSync = Math.min(this.#lastSync, this.#pushed);
     this.#first = this.#length === 0 ? owed.none : this.kind(0);
   }
 

@@ -1,11 +1,11 @@
-/** Estimates the memory that connections keep. A shared statement counts for the first one that has it. */
-import type { Statement } from "./statements.ts";
+/** Estimates the memory that connections keep. A shared text counts for the first one that has it. */
+import type { Statement, Text } from "./statements.ts";
 
 const statementBytes = 600;
 const entryBytes = 64;
 
 export class MemoryEstimate {
-  readonly #seen = new Set<Statement>();
+  readonly #seen = new Set<Text>();
   #bytes = 0;
 
   add(bytes: number, entries = 0): void {
@@ -14,10 +14,10 @@ export class MemoryEstimate {
 
   statements(all: Iterable<Statement | undefined> = []): void {
     for (const statement of all) {
-      this.add(0, 1);
-      if (statement !== undefined && !this.#seen.has(statement)) {
-        this.#seen.add(statement);
-        this.add(statementBytes + statement.body.length + statement.key.length);
+      this.add(0, 2);
+      if (statement !== undefined && !this.#seen.has(statement.text)) {
+        this.#seen.add(statement.text);
+        this.add(statementBytes + statement.body.length + statement.text.key.length);
       }
     }
   }

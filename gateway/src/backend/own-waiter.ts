@@ -32,8 +32,6 @@ export abstract class OwnWaiter implements Waiter {
   beforeReady(): boolean {
     return true;
   }
-  described(): void {}
-  describedTypes(): void {}
   serverSkips(): void {}
   afterReady(): void {}
   takesCareOf(): boolean {

@@ -390,12 +390,6 @@ export class Pool implements ConnectionOwner {
     this.openMore();
   }
 
-  /** Statements may be stale. */
-  definitionsChanged(): void {
-    this.host.statements.definitionsChanged();
-    this.known.forgetFunctions();
-  }
-
   // --- where they go
 
   get target(): Target {

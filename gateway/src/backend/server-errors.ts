@@ -97,7 +97,7 @@ function lastWords(connection: Connection, bytes: Buffer, start: number, end: nu
 
 /** An error in the extended protocol: whether the client gets it as it is, and not another one or none. */
 function isForClient(connection: Connection, bytes: Buffer, start: number, end: number): boolean {
-  const { ledger, holder, answers } = connection;
+  const { ledger, answers } = connection;
   if (ledger.head === owed.failing) {
     answers.replace(answers.failure);
     return false;
@@ -106,20 +106,11 @@ function isForClient(connection: Connection, bytes: Buffer, start: number, end: 
     return true;
   }
   const fields = readErrorFields(bytes, start, end);
-  if (fields.get("C") === "0A000" && fields.get("R") === "RevalidateCachedQuery") {
-    return !holder?.takesCareOf({ kind: "stale", statement: ledger.statement(0) });
-  }
   if (!fields.get("M")?.includes(serverNamePrefix)) {
     return true;
   }
   if (fields.get("R") === "FetchPreparedStatement" && ledger.head !== owed.execute) {
-    // A function has run DEALLOCATE ALL.
-    for (const statement of connection.statements.takeAll()) {
-      connection.statements.drop(statement);
-    }
-    if (holder?.takesCareOf({ kind: "stale", statement: ledger.statement(0) })) {
-      return false;
-    }
+    connection.statements.distrust(); // a function has run DEALLOCATE ALL
   }
   // It names a shared statement: the client gets it with its own name.
   const text = bytes.utf8Slice(start + 5, end).replace(sharedName, ledger.name(0) ?? "");
@@ -148,10 +139,13 @@ export function skipToSync(connection: Connection, isHidden = false): void {
     const kind = ledger.kind(index);
     const statement = ledger.statement(index);
     // An older one may be there yet: its Close was ignored as well.
-    if ((kind === owed.parse || kind === owed.parseHidden) && statement !== undefined) {
-      statements.dropAll(statement);
+    if (
+      (kind === owed.parse || kind === owed.parseHidden || kind === owed.describeHidden) &&
+      statement !== undefined
+    ) {
+      statements.notParsed(statement);
     } else if (kind === owed.closeHidden && statement !== undefined) {
-      statements.drop(statement);
+      statements.notClosed(statement);
     } else if (kind === owed.nameHidden) {
       holder?.notNamed();
     }

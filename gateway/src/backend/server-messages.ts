@@ -8,8 +8,8 @@ import { isHidden } from "./cut-result.ts";
 import { takers } from "./holder.ts";
 import { owed } from "./ledger.ts";
 import { parseLsn } from "./position.ts";
+import type { Copy } from "./prepared.ts";
 import { handleError } from "./server-errors.ts";
-import type { Statement } from "./statements.ts";
 import { readVoucher, voucherParameter } from "./voucher.ts";
 
 /** True: the client gets it. */
@@ -20,7 +20,7 @@ export function handleMessage(
   start: number,
   end: number,
 ): boolean {
-  const { ledger, answers, statements, holder } = connection;
+  const { ledger, answers, holder } = connection;
   const { head } = ledger;
   if (answers.result.hidden && isHidden(connection, type, bytes, start)) {
     return false;
@@ -52,20 +52,14 @@ export function handleMessage(
       return answers.prelude();
     case be.noData:
       if (head === owed.describeHidden) {
-        return describedHidden(connection, 1);
+        return describedHidden(connection, undefined);
       }
       if (head === owed.describe) {
         ledger.pop();
       }
       return answers.prelude();
     case be.parameterDescription: {
-      const statement = ledger.statement(0);
-      if (statement !== undefined) {
-        const types = statements.noteTypes(statement, bytes, start, end);
-        if (head === owed.describe && types !== undefined) {
-          holder?.describedTypes(statement, types);
-        }
-      }
+      noteTypes(connection, bytes, start + 5, end);
       if (head === owed.describeHidden) {
         return false;
       }
@@ -78,12 +72,8 @@ export function handleMessage(
         return describedHidden(connection, shape);
       }
       if (head === owed.describe) {
-        const statement = ledger.statement(0);
+        noteRows(connection, shape);
         ledger.pop();
-        if (statement !== undefined) {
-          statements.noteRows(statement, shape);
-          holder?.described(statement, shape);
-        }
       }
       const shown = answers.describe(shape);
       if (shown === undefined) {
@@ -184,11 +174,42 @@ export function handleStatus(connection: Connection, bytes: Buffer, start: numbe
   return false;
 }
 
-/** Its rows are known here now, so the client that waits for that can continue. */
-function describedHidden({ ledger, answers, statements }: Connection, shape: number): boolean {
-  statements.noteRows(ledger.statement(0) as Statement, shape);
-  ledger.pop();
-  answers.skip();
+/** The statement of the first entry has parameters of the types in [start, end). */
+function noteTypes({ ledger, statements }: Connection, bytes: Buffer, start: number, end: number): void {
+  const statement = ledger.statement(0);
+  if (statement !== undefined && statement.types === undefined && end - start > 2) {
+    statement.types = statement.text.types(bytes, start, end);
+    const copy = statements.madeFor(statement);
+    if (copy !== undefined) {
+      copy.types = statement.types;
+    }
+  }
+}
+
+/** The same of its rows. Returns the copy that was prepared for it. */
+function noteRows({ ledger, statements }: Connection, shape: number | undefined): Copy | undefined {
+  const statement = ledger.statement(0);
+  const copy = statement && statements.madeFor(statement);
+  if (statement?.text.hasFixedRows) {
+    statement.rows ??= shape;
+  }
+  if (copy !== undefined) {
+    copy.rows = shape ?? noRows;
+  }
+  return copy;
+}
+
+/** A shape that differs from that of any rows. */
+const noRows = 1;
+
+/** A client that waits for this description can continue. */
+function describedHidden(connection: Connection, shape: number | undefined): boolean {
+  const copy = noteRows(connection, shape);
+  connection.ledger.pop();
+  if (copy?.isAwaited) {
+    copy.isAwaited = false;
+    connection.answers.skip();
+  }
   return false;
 }
 

@@ -99,7 +99,7 @@ export type StatementFacts = {
   readonly signals: boolean;
   /** Looks at processes, and may name one by the number that its client was told. */
   readonly showsProcesses: boolean;
-  /** Definitions change: shared prepared statements may become stale. */
+  /** Definitions change, so what is known of functions may be outdated. */
   readonly ddl: boolean;
 };
 

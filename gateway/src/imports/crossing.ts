@@ -1,39 +1,27 @@
 /** What changes for a session when the other side of its import begins to serve. Types have other ids there. */
 
-import type { Statement } from "../backend/statements.ts";
+import { Statement } from "../backend/statements.ts";
 import type { Session } from "../session/session.ts";
 import type { TypeIds } from "../session/type-ids.ts";
 import { translated, withTypeIds } from "../session/type-ids.ts";
 
 export function cross(session: Session, typeIds: TypeIds): void {
   const { statements, branch, settings } = session;
-  const { told } = statements;
-  const named: [string, Statement | undefined][] = [["", statements.get("")], ...(statements.named ?? [])];
-  // One statement may become what another one was, so all are read before any is changed.
-  const before = named.flatMap(([name, statement]) =>
-    statement === undefined
-      ? []
-      : [{ name, statement, rows: told?.rows(statement), types: told?.types(statement) }],
-  );
-  statements.crossed(typeIds);
-  for (const { name, statement, rows, types } of before) {
-    const made = retyped(session, statement, typeIds);
-    statements.set(name, made);
-    if (rows !== undefined) {
-      statements.ensureTold().noteRows(made, rows);
-    }
-    if (types !== undefined) {
-      statements.ensureTold().noteTypes(made, translated(types, 0, typeIds) ?? types);
-    }
+  for (const [name, statement] of [["", statements.get("")] as const, ...(statements.named ?? [])]) {
+    statements.set(name, statement && retyped(session, name, statement, typeIds));
   }
+  statements.crossed(typeIds);
   if (settings.level.kind === "session") {
     branch.setPositionKnown(false); // what it saw on the other side has no position here
   }
 }
 
-function retyped({ branch }: Session, statement: Statement, typeIds: TypeIds): Statement {
-  const body = withTypeIds(statement.body, typeIds);
-  return body === undefined
-    ? statement
-    : branch.pool.host.statements.intern(body, 0, body.length, statement.parseKey, () => statement.facts);
+function retyped({ branch }: Session, name: string, old: Statement, typeIds: TypeIds): Statement {
+  const { statements, facts } = branch.pool.host;
+  const body = withTypeIds(old.body, typeIds);
+  const text = body === undefined ? old.text : statements.intern(body, 0, body.length, facts);
+  const made = new Statement(text, name === "" ? undefined : old.parseKey);
+  made.rows = old.rows;
+  made.types = old.types && (translated(old.types, 0, typeIds) ?? old.types);
+  return made;
 }

@@ -1,5 +1,4 @@
 /** The statements around a request's own, and how they are sent. Pure. */
-import { hash } from "node:crypto";
 import type { RestConfig } from "@quorate/config/rest-config.ts";
 import type { Request, Statement, Work } from "@quorate/rest";
 import pg from "pg";
@@ -30,7 +29,7 @@ export function scriptOf(
   request: Request,
   work: Work,
   caller: Caller,
-  { digest, roleSettings }: Known,
+  { roleSettings }: Known,
 ): Script {
   const ofRole = roleSettings.get(caller.role) ?? new Map<string, string>();
   const { cookie, ...headers } = request.headers;
@@ -63,16 +62,13 @@ export function scriptOf(
   const returnsRows = !work.readOnly && (/representation/i.test(prefer) || path.lastIndexOf("/") > 0);
   const isExplicit = onFollower || returnsRows || isolation !== undefined || work.end !== "commit";
   const modes = `${isolation ? ` ISOLATION LEVEL ${isolation}` : ""}${work.readOnly ? " READ ONLY" : ""}`;
-  // Roles must not share prepared statements: PostgreSQL checks EXECUTE on an inlined function only when it plans.
-  const context = [caller.role, digest, settings.get("search_path"), ...ofRole, ...work.settings];
-  const mark = ` /* ${hash("sha256", JSON.stringify(context)).slice(0, 32)} */`;
   return {
     begin: isExplicit ? `BEGIN${modes}` : undefined,
     onFollower,
     statements: [
       { text: `SELECT ${calls.join(", ")}${trace}`, values: [...settings.values()] },
-      ...(hook === undefined ? [] : [{ text: `SELECT ${hook}()${mark}`, values: [] }]),
-      ...work.statements.map(({ text, values }) => ({ text: text + mark, values })),
+      ...(hook === undefined ? [] : [{ text: `SELECT ${hook}()`, values: [] }]),
+      ...work.statements,
     ],
   };
 }

@@ -7,7 +7,6 @@ import { owed } from "../backend/ledger.ts";
 import type { Statement } from "../backend/statements.ts";
 import { type Effect, plainWrite, probedPins, type StatementFacts } from "../facts/statement-facts.ts";
 import type { Branch } from "./branch.ts";
-import { isOfRest } from "./leftovers.ts";
 import { draining, preparing } from "./phase.ts";
 import type { Session } from "./session.ts";
 
@@ -53,11 +52,9 @@ export function note(branch: Branch, facts: StatementFacts): void {
   if (facts.customNames !== undefined) {
     pool.known.noteCustomNames(facts.customNames);
   }
-  session
-    .ensureTransaction()
-    .note(session.link.keepsParsing === true ? { ...facts, changesParsing: false } : facts);
+  session.ensureTransaction().note(facts);
   if (facts.ddl) {
-    pool.definitionsChanged();
+    pool.known.forgetFunctions();
   }
 }
 
@@ -99,19 +96,12 @@ export function mustDrain(
   }
   const { request } = session;
   const nameUnsure = name === "" ? !request?.parsesUnnamed : request?.namesPending === true;
-  if (
-    !(nameUnsure && ledger.find(owed.sync) >= 0) &&
-    !(statement !== undefined && ledger.parsedBeforeSync(statement))
-  ) {
+  const copy = statement && server.statements.find(statement);
+  if (ledger.count(owed.sync) === 0 || !(nameUnsure || (copy && ledger.isOwedBeforeSync(copy.position)))) {
     return false;
   }
   session.to(draining);
   return true;
-}
-
-/** A Parse behind requests that may leave a failed transaction: whether it is accepted isn't known before they are done. */
-export function mightFail({ ledger, status }: Connection): boolean {
-  return ledger.countReady() > 0 && (status !== txIdle || ledger.mayDo("begin"));
 }
 
 /**
@@ -159,7 +149,7 @@ function enterVerbatimUnsynced({ session, pinning }: Branch, server: Connection)
   server.closeShared();
   const key = parseKeyOf(session);
   for (const [name, statement] of session.statements.named ?? []) {
-    if (statement.current && readsAs(statement.parseKey) === readsAs(key)) {
+    if (readsAs(statement.parseKey) === readsAs(key)) {
       const parse = parseAs(name, statement);
       server.ledger.push(owed.nameHidden);
       server.link.send(parse, 0, parse.length);
@@ -187,10 +177,6 @@ const decidesReading = new Set(["search_path", "datestyle", "standard_conforming
 export function parseKeyOf(session: Session): string {
   const { id, transaction, activity, settings } = session;
   const changes = transaction?.parsingChanges ?? 0;
-  // REST makes its settings with one statement, and names them in the texts that follow (rest/script.ts).
-  if (changes === 1 && isOfRest(session) && session.link.whole === undefined) {
-    return `rest ${settings.now.parseKey}`;
-  }
   if (changes > 0) {
     return `${id} ${activity.transactions}/${changes}`;
   }
@@ -199,9 +185,9 @@ export function parseKeyOf(session: Session): string {
   return identity === "" ? settings.now.parseKey : `${settings.now.parseKey}\0${identity}`;
 }
 
-/** Prepares it under a name of the client, which is kept as its bytes. */
-export function parseAs(name: string, { body }: Statement): Buffer {
-  return message(fe.parse, Buffer.from(`${name}\0`, "latin1"), body);
+/** Prepares it under this name, which is kept as its bytes. */
+export function parseAs(name: string, { typedBody }: Statement): Buffer {
+  return message(fe.parse, Buffer.from(`${name}\0`, "latin1"), typedBody);
 }
 
 /**

@@ -25,15 +25,7 @@ import { look } from "./look.ts";
 import { isInDoubt, serverLost } from "./loss.ts";
 import { draining, leaving, looking, open, waiting } from "./phase.ts";
 import { Pinning } from "./pinning.ts";
-import {
-  leaveFailing,
-  losesServerBefore,
-  makeAgain,
-  repeat,
-  sendAgain,
-  takeBack,
-  takesCareOf,
-} from "./repeats.ts";
+import { leaveFailing, losesServerBefore, repeat, sendAgain, takeBack, takesCareOf } from "./repeats.ts";
 import type { Resume } from "./restore.ts";
 import { restoreAll, restoreInTransaction } from "./restore.ts";
 import { noteParts } from "./result-parts.ts";
@@ -757,7 +749,7 @@ export class Branch implements Waiter {
       this.pool.host.defaultsChanged();
     }
     if (transaction?.changesDefinitions) {
-      this.pool.definitionsChanged();
+      this.pool.known.forgetFunctions();
     }
   }
 
@@ -767,14 +759,6 @@ export class Branch implements Waiter {
 
   notNamed(): void {
     this.pinning.verbatimNoMore();
-  }
-
-  described(statement: Statement, shape: number): void {
-    this.session.statements.ensureTold().noteRows(statement, shape);
-  }
-
-  describedTypes(statement: Statement, types: Buffer): void {
-    this.session.statements.ensureTold().noteTypes(statement, types);
   }
 
   /** The server ignores everything up to a Sync that has not been sent yet: it may be among what is kept. */
@@ -854,10 +838,6 @@ export class Branch implements Waiter {
       server.usage.disownDraws();
     }
     this.#transactionEnds(server);
-    if (request?.redo === "stale") {
-      makeAgain(this, server, request);
-      return true;
-    }
     return restoreAll(this, server, goOnAfter);
   }
 

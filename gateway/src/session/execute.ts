@@ -5,19 +5,21 @@ import { closeCompleteBytes } from "@quorate/wire/build.ts";
 import { fe, putInt32, txIdle } from "@quorate/wire/codec.ts";
 import { type FrontendMessage, target } from "@quorate/wire/frontend.ts";
 import { owed } from "../backend/ledger.ts";
-import type { Statement } from "../backend/statements.ts";
+import { nextEvent, type Statement } from "../backend/statements.ts";
 import { unparsed } from "../facts/statement-facts.ts";
 import { tenantValuesOf } from "../facts/tenant-settings.ts";
 import { doubt, mustDrain, note, noteOther } from "./admission.ts";
 import { aimParameters, aimStatement } from "./aim.ts";
 import { readsCurrent } from "./catch-up.ts";
-import { asTold } from "./descriptions.ts";
+import { checkRows } from "./descriptions.ts";
 import { blocked, done, incomplete, malformed, type Outcome, sendBeginning } from "./outcome.ts";
-import { nameOnServer, scratch, unknownStatement } from "./prepare.ts";
+import { nameOnServer, unknownStatement } from "./prepare.ts";
 import { refuseBanned } from "./refuse.ts";
 import { beginsAnew } from "./result-parts.ts";
 import { segmentReads } from "./segment.ts";
 import type { Session } from "./session.ts";
+
+const scratch = Buffer.allocUnsafeSlow(1024);
 
 /** Of Bind up to its values, which must fit into `scratch` with another name. */
 const maxBindHeadBytes = 901;
@@ -28,7 +30,10 @@ export function handleBind(session: Session, bytes: Buffer, message: FrontendMes
     return next > end ? incomplete : malformed(session);
   }
   const name = message.statement(bytes);
-  let statement = session.statements.get(name);
+  const statement = session.statements.get(name);
+  if (statement !== undefined) {
+    statement.boundAt ||= nextEvent();
+  }
   if (statement !== undefined && !session.branch.pool.host.queries.bans.none) {
     const outcome = refuseBanned(session, statement.fingerprint, statement.facts);
     if (outcome !== undefined) {
@@ -51,12 +56,9 @@ export function handleBind(session: Session, bytes: Buffer, message: FrontendMes
     }
     return unknownStatement(session, server, bytes.utf8Slice(statementAt, statementEnd));
   }
-  if (statement !== undefined && session.statements.told !== undefined) {
-    const found = asTold(session, server, statement, name);
-    if (typeof found === "number") {
-      return found;
-    }
-    statement = found;
+  const outcome = statement && checkRows(session, server, statement);
+  if (outcome !== undefined) {
+    return outcome;
   }
   // Planning calls functions, so it may fail before its Execute, or leave something behind without one.
   if (!statement?.facts.pure) {
@@ -73,7 +75,7 @@ export function handleBind(session: Session, bytes: Buffer, message: FrontendMes
   request.keep(server.status !== txIdle, bytes, at, next, end);
   request.extend();
   session.ensureTransaction().bind(message.portal(bytes), statement);
-  let serverName = statement === undefined ? undefined : nameOnServer(session, server, statement, name);
+  let serverName = statement === undefined ? undefined : nameOnServer(session, server, statement, name, true);
   const { signals = false, showsProcesses = false, tenantSettings } = statement?.facts ?? {};
   if (tenantSettings !== undefined && session.link.whole?.meter === undefined) {
     const values = bytes.subarray(valuesAt, Math.min(next, end));
@@ -124,12 +126,9 @@ export function handleDescribe(session: Session, bytes: Buffer, message: Fronten
     if (statement === undefined && !session.branch.pinning.verbatim) {
       return unknownStatement(session, server, bytes.utf8Slice(message.statementAt, message.statementEnd));
     }
-    if (statement !== undefined && session.statements.told !== undefined) {
-      const found = asTold(session, server, statement, name);
-      if (typeof found === "number") {
-        return found;
-      }
-      statement = found;
+    const outcome = statement && checkRows(session, server, statement);
+    if (outcome !== undefined) {
+      return outcome;
     }
     if (statement !== undefined) {
       serverName = nameOnServer(session, server, statement, name);
@@ -141,7 +140,7 @@ export function handleDescribe(session: Session, bytes: Buffer, message: Fronten
   request.keep(server.status !== txIdle, bytes, at, next, next);
   request.extend();
   server.ledger.push(owed.describe, undefined, statement, name);
-  if (serverName === undefined || serverName.length === 0) {
+  if (serverName === undefined) {
     server.link.send(bytes, at, next);
   } else {
     scratch[0] = fe.describe;

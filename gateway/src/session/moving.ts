@@ -5,7 +5,7 @@
 import type { Secret } from "@quorate/wire/scram.ts";
 import type { Pool } from "../backend/pool.ts";
 import { nothingReported, type Reported, settingsOf } from "../backend/settings.ts";
-import { isOfOneTransaction, type Statement } from "../backend/statements.ts";
+import { isOfOneTransaction, Statement } from "../backend/statements.ts";
 import { leaving, open } from "./phase.ts";
 import type { Session } from "./session.ts";
 
@@ -17,8 +17,7 @@ type MovedStatement = {
   readonly name: string;
   readonly body: Buffer;
   readonly parseKey: string;
-  readonly seen: number;
-  /** What the client was told of it. */
+  /** What a server has said of it. */
   readonly rows: number | undefined;
   readonly types: Buffer | undefined;
 };
@@ -98,7 +97,7 @@ export function arrivingIn(cluster: string | undefined, moved: MovedClient): Mov
   if (moved.cluster === cluster) {
     return moved;
   }
-  const statements = moved.statements.map((each) => ({ ...each, rows: undefined }));
+  const statements = moved.statements.map((each) => ({ ...each, rows: undefined, types: undefined }));
   return { ...moved, identity: undefined, seenLsn: 0n, statements };
 }
 
@@ -108,11 +107,10 @@ export function weightOf({ statements, kept }: MovedClient): number {
 }
 
 function packStatement(session: Session, name: string, statement: Statement): MovedStatement {
-  const { told } = session.statements;
-  const { body, parseKey, seen } = statement;
+  const { body, parseKey, rows, types } = statement;
   // What was parsed in a transaction that had changed what texts mean is nobody else's.
   const own = isOfOneTransaction(parseKey) ? `of ${session.processId}: ${parseKey}` : parseKey;
-  return { name, body, parseKey: own, seen, rows: told?.rows(statement), types: told?.types(statement) };
+  return { name, body, parseKey: own, rows, types };
 }
 
 /** A session that has just been made is that of this client. */
@@ -125,18 +123,12 @@ export function unpack(session: Session, pool: Pool, moved: MovedClient): void {
   session.branch.setPositionKnown(session.settings.level.kind !== "session"); // a leader answers here first
   session.activity.answered(host.nowMs() - moved.idleMs, false);
   pool.known.noteCustomNames([...settings.values.keys()].filter((name) => name.includes(".")));
-  for (const { name, body, parseKey, seen, rows, types } of moved.statements) {
-    const statement = host.statements.intern(body, 0, body.length, parseKey, () =>
-      host.facts.of(body, 0, body.indexOf(0)),
-    );
-    statement.parsed(Math.max(0, seen - statement.seen));
+  for (const { name, body, parseKey, rows, types } of moved.statements) {
+    const text = host.statements.intern(body, 0, body.length, host.facts);
+    const statement = new Statement(text, name === "" ? undefined : parseKey);
+    statement.rows = rows;
+    statement.types = types;
     session.statements.set(name, statement);
-    if (rows !== undefined) {
-      session.statements.ensureTold().noteRows(statement, rows);
-    }
-    if (types !== undefined) {
-      session.statements.ensureTold().noteTypes(statement, types);
-    }
   }
   session.to(open);
 }

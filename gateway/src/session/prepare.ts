@@ -1,23 +1,20 @@
-/** Parse: statements that clients share, and the names that they have on a server. */
+/** Parse: each one goes to the server. A named statement gets the name there that its text has for all clients. */
 
 import { closeStatement, message } from "@quorate/wire/build.ts";
-import { fe, putInt32, txFailed, txIdle } from "@quorate/wire/codec.ts";
+import { fe, txFailed, txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { FrontendMessage } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
-import { isText, type Statement, serverNamePrefix } from "../backend/statements.ts";
+import { Copy } from "../backend/prepared.ts";
+import { nameless, nextEvent, Statement, serverNamePrefix } from "../backend/statements.ts";
 import { fingerprintOf } from "../facts/fingerprint.ts";
-import { pins } from "../facts/statement-facts.ts";
-import { admit, mightFail, mustDrain, parseAs, parseKeyOf, wantsFreshTemp } from "./admission.ts";
+import { admit, mustDrain, parseAs, parseKeyOf, wantsFreshTemp } from "./admission.ts";
 import { blocked, done, fail, type Outcome } from "./outcome.ts";
-import { draining } from "./phase.ts";
 import { refuseBanned } from "./refuse.ts";
 import { segmentReads } from "./segment.ts";
 import type { Session } from "./session.ts";
 import { withTypeIds } from "./type-ids.ts";
-
-export const scratch = Buffer.allocUnsafeSlow(1024);
 
 export function handleParse(session: Session, bytes: Buffer, parse: FrontendMessage): Outcome {
   const { at, rest: textAt, next, end } = parse;
@@ -42,162 +39,123 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
     return blocked;
   }
   const { pool, pinning } = session.branch;
-  const key = parseKeyOf(session);
-  const before = name === "" ? session.statements.get("") : undefined;
+  const { statements, facts } = pool.host;
   const { typeIds } = session.statements;
   const retyped = typeIds && withTypeIds(bytes.subarray(textAt, next), typeIds);
-  let statement: Statement;
-  if (retyped !== undefined) {
-    statement = intern(session, retyped, 0, retyped.length, key);
-  } else if (before !== undefined && isText(before, key, bytes, textAt, next)) {
-    statement = before;
-    statement.parsed();
-  } else {
-    statement = intern(session, bytes, textAt, next, key);
-  }
-  if (statement.facts.sqlPrepare && !pinning.verbatim && !admit(session.branch, server, statement.facts)) {
-    statement.notParsed();
+  const text =
+    retyped === undefined
+      ? statements.intern(bytes, textAt, next, facts)
+      : statements.intern(retyped, 0, retyped.length, facts);
+  if (text.facts.sqlPrepare && !pinning.verbatim && !admit(session.branch, server, text.facts)) {
     return blocked;
   }
-  if (wantsFreshTemp(session.branch, server, statement.facts)) {
-    statement.notParsed();
+  if (wantsFreshTemp(session.branch, server, text.facts)) {
     session.branch.swap("its temporary buffers are fixed");
     return handleParse(session, bytes, parse);
-  }
-  if (server.ledger.length > 0 && (server.ledger.parsedBeforeSync(statement) || mightFail(server))) {
-    statement.notParsed();
-    session.to(draining);
-    return blocked;
   }
   const request = session.ensureRequest();
   request.keep(server.status !== txIdle, bytes, at, next, end);
   request.parses(name);
   const previous = session.statements.get(name);
-  if (!pinning.verbatim && server.statements.has(statement) && server.status !== txFailed) {
-    if (server.statements.outdated(statement, pool.host.statements.epoch)) {
-      statement = pool.host.statements.renew(statement);
-    }
-    if ((pinning.pins & pins.temp) !== 0) {
-      server.statements.drop(statement); // a function may have made a temporary table that hides one of its tables
-    } else {
-      server.statements.dropIfOld(statement, pool.host.nowMs(), session.statements.definitions);
-    }
-  }
   const isThere = !pinning.verbatim || pinning.notMade?.get(name) === previous;
   if (name !== "" && previous !== undefined && isThere && request.redo !== "sending") {
-    if (!server.statements.has(statement)) {
-      // Postgres looks at the name last: other errors come first.
-      sendParse(session, server, statement);
-      server.ledger.push(owed.parseHidden, undefined, statement);
-    } else if (server.status === txFailed) {
-      tryParse(server, statement, () => server.ledger.push(owed.parseHidden));
-    }
+    tryParse(server, text.body); // PostgreSQL looks at the name last, so other errors come first
     const shown = bytes.utf8Slice(parse.statementAt, parse.statementEnd);
     return fail(session, server, wireError("ERROR", "42P05", `prepared statement "${shown}" already exists`));
   }
-  if (pinning.verbatim || (name === "" && statement.seen < 2)) {
-    server.ledger.push(owed.parse, undefined, statement, name, previous);
-    if (name === "") {
-      server.statements.setUnnamed(statement);
-    }
-    if (retyped === undefined) {
-      server.link.send(bytes, at, next);
-    } else {
-      const rewritten = parseAs(name, statement);
-      server.link.send(rewritten, 0, rewritten.length);
-    }
-  } else if (server.statements.has(statement)) {
-    if (server.status === txFailed) {
-      tryParse(server, statement, () => server.ledger.push(owed.parse, undefined, undefined, name, previous));
-    } else {
-      server.ledger.push(owed.parseMade, undefined, statement, name, previous);
-    }
-  } else {
-    sendParse(session, server, statement);
-    server.ledger.push(owed.parse, undefined, statement, name, previous);
-  }
+  const statement = new Statement(text, name === "" ? undefined : parseKeyOf(session));
   session.statements.set(name, statement);
-  if (name !== "") {
-    session.statements.told?.forget(statement);
+  const keepsName = name === "" || pinning.verbatim;
+  if (!keepsName && server.status === txFailed) {
+    // It will most likely be refused, so it must not take the place of a copy that can still be described.
+    server.ledger.push(owed.parse, undefined, statement, name, previous);
+    send(server, parseAs(tried, statement));
+    closeTried(server);
+    return done;
+  }
+  if (name === "" || !pinning.verbatim) {
+    makeRoom(server, statement, name !== "");
+  }
+  server.ledger.push(owed.parse, undefined, statement, name, previous);
+  if (keepsName && retyped === undefined) {
+    server.link.send(bytes, at, next);
+  } else {
+    send(server, parseAs(keepsName ? name : statement.serverName.toString(), statement));
+  }
+  // What is used later, perhaps on another connection, must have the types and rows there that it has got here.
+  if (name !== "" || (next < end && bytes[next] === fe.sync)) {
+    describe(server, statement, keepsName ? name : undefined);
   }
   return done;
 }
 
-function intern({ branch }: Session, bytes: Buffer, start: number, end: number, key: string): Statement {
-  const { statements, facts } = branch.pool.host;
-  return statements.intern(bytes, start, end, key, (body) => facts.of(body, 0, body.indexOf(0)));
+const send = (server: Connection, bytes: Buffer): void => server.link.send(bytes, 0, bytes.length);
+
+/** The server gets the text under another name, for a moment. If it refuses, it ignores the messages behind it. */
+function tryParse(server: Connection, body: Buffer): void {
+  server.ledger.push(owed.parseHidden);
+  send(server, message(fe.parse, `${tried}\0`, body));
+  closeTried(server);
 }
 
-/**
- * A failed transaction accepts hardly any statement, and only the server can decide that. So it gets the text under
- * another name, for a moment. If it refuses, it ignores the messages behind it.
- */
-function tryParse(server: Connection, { body }: Statement, note: () => void): void {
-  const parse = Buffer.concat([message(fe.parse, `${tried}\0`, body), closeStatement(tried)]);
-  note();
+function closeTried(server: Connection): void {
   server.ledger.push(owed.closeHidden);
-  server.link.send(parse, 0, parse.length);
+  send(server, closeStatement(tried));
 }
+
 const tried = `${serverNamePrefix}tried`;
 
-export function sendParse({ host, statements }: Session, server: Connection, statement: Statement): void {
-  const { serverName, body } = statement;
-  const evicted = server.statements.evict();
-  if (evicted !== undefined) {
-    const close = closeStatement(evicted.serverName.toString());
-    server.ledger.push(owed.closeHidden, undefined, evicted);
-    server.link.send(close, 0, close.length);
+/** The statement's Parse comes next. */
+function makeRoom(server: Connection, statement: Statement, isShared: boolean): Copy {
+  const copy = new Copy(statement, isShared, server.ledger.nextPosition);
+  const closed = server.statements.add(copy);
+  if (closed !== undefined) {
+    server.ledger.push(owed.closeHidden, undefined, closed);
+    send(server, closeStatement(closed.serverName.toString()));
   }
-  if (server.statements.takeStale(statement)) {
-    const close = closeStatement(serverName.toString());
-    server.ledger.push(owed.closeHidden, undefined, statement);
-    server.link.send(close, 0, close.length);
-  }
-  scratch[0] = fe.parse;
-  putInt32(scratch, 1, 4 + serverName.length + 1 + body.length);
-  scratch.set(serverName, 5);
-  scratch[5 + serverName.length] = 0;
-  server.link.send(scratch, 0, 6 + serverName.length);
-  server.link.send(body, 0, body.length);
-  server.statements.add(statement, host.nowMs(), statements.definitions);
+  return copy;
 }
 
-export const nameless: Buffer = Buffer.alloc(0);
+function describe(server: Connection, statement: Statement, name = statement.serverName.toString()): void {
+  server.ledger.push(owed.describeHidden, undefined, statement);
+  send(server, message(fe.describe, Buffer.from(`S${name}\0`, "latin1")));
+}
 
-/** The name that the statement has on this server, after preparing it there if need be. */
+/** Prepares a statement that its client has parsed earlier. */
+export function prepareAgain(session: Session, server: Connection, statement: Statement): Copy {
+  const { serverName, parseKey, text } = statement;
+  const isShared = serverName !== nameless && (parseKey === parseKeyOf(session) || !text.hasConstants);
+  const copy = makeRoom(server, statement, isShared);
+  server.ledger.push(owed.parseHidden, undefined, statement);
+  send(server, parseAs(serverName.toString(), statement));
+  describe(server, statement);
+  return copy;
+}
+
+/** The name that the statement has on this server, after preparing it there if need be. Undefined: the client's own. */
 export function nameOnServer(
   session: Session,
   server: Connection,
   statement: Statement,
   name: string,
+  binds = false,
 ): Buffer | undefined {
   const { pinning } = session.branch;
-  if (pinning.verbatim) {
-    if (name === "" && server.statements.unnamed !== statement) {
-      // A query of our own has come in between, which drops it.
-      const parse = message(fe.parse, "\0", statement.body);
-      server.link.send(parse, 0, parse.length);
-      server.ledger.push(owed.parseHidden, undefined, statement);
-      server.statements.setUnnamed(statement);
-    } else if (pinning.notMade?.get(name) === statement) {
+  if (name !== "" && pinning.verbatim) {
+    if (pinning.notMade?.get(name) === statement) {
       // Perhaps it was made by an earlier try.
       const close = message(fe.close, Buffer.from(`S${name}\0`, "latin1"));
-      const parse = Buffer.concat([close, parseAs(name, statement)]);
-      server.link.send(parse, 0, parse.length);
+      send(server, Buffer.concat([close, parseAs(name, statement)]));
       server.ledger.push(owed.closeHidden);
       server.ledger.push(owed.parseHidden);
     }
     return undefined;
   }
-  if (server.statements.has(statement)) {
-    return statement.serverName;
+  const copy = server.statements.find(statement) ?? prepareAgain(session, server, statement);
+  if (binds) {
+    copy.boundAt ||= nextEvent();
   }
-  if (name === "" && server.statements.unnamed === statement) {
-    return nameless;
-  }
-  sendParse(session, server, statement);
-  server.ledger.push(owed.parseHidden, undefined, statement);
-  return statement.serverName;
+  return name === "" ? undefined : statement.serverName;
 }
 
 export function unknownStatement(session: Session, server: Connection, name: string): Outcome {

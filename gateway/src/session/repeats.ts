@@ -1,19 +1,17 @@
-/** Requests that are repeated: with a stale statement prepared again, on the leader, or on the next leader. */
+/** Requests that are repeated: on the leader, or on the next leader. */
 
 import { txIdle } from "@quorate/wire/codec.ts";
 import type { Seen } from "../backend/answers.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Trouble } from "../backend/holder.ts";
-import { owed } from "../backend/ledger.ts";
 import { isAnotherServer } from "../backend/losses.ts";
-import type { Statement } from "../backend/statements.ts";
 import { nature } from "../facts/nature.ts";
 import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 import { noSuchProcess } from "./aim.ts";
 import type { Branch } from "./branch.ts";
 import { afterEnd, type Cut, leftOf, mayRepeat } from "./cut-short.ts";
 import { open, waiting } from "./phase.ts";
-import { describesAll, type Request } from "./request.ts";
+import type { Request } from "./request.ts";
 import { consume } from "./requests.ts";
 
 /** A request that has been under way for longer isn't interrupted, because too much of its work would be lost. */
@@ -52,8 +50,6 @@ export function repeatable(branch: Branch, server: Connection, cut: Cut): boolea
 export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble): boolean {
   const request = branch.session.ensureRequest();
   switch (trouble.kind) {
-    case "stale":
-      return trouble.statement !== undefined && isHealed(branch, server, request, trouble.statement);
     case "follower":
       if (request.asksFirst) {
         branch.swap("a statement can't be prepared there");
@@ -101,47 +97,6 @@ export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble
       }
       // It is being stopped, or has crashed: what that means for the client is told when the connection is gone.
       return /^57P0[125]$/.test(trouble.code) && branch.survives(server);
-  }
-}
-
-/** A stale statement: the statement is prepared again, and the whole request is repeated on the same server. */
-function isHealed(
-  { session, pool, pinning }: Branch,
-  server: Connection,
-  request: Request,
-  statement: Statement,
-): boolean {
-  const { statements } = pool.host;
-  const { ledger } = server;
-  const renewed = statements.outdate(statement); // the client that changed definitions doesn't use this gateway
-  const again =
-    server.status === txIdle &&
-    server.answers.none &&
-    request.isKept &&
-    !pinning.verbatim &&
-    !request.unsynced &&
-    request.nature !== nature.commits &&
-    !session.input.inParts &&
-    ledger.length > 0 &&
-    ledger.kind(ledger.length - 1) === owed.sync &&
-    ledger.count(owed.query) === 0 &&
-    ledger.count(owed.sync) === 1 &&
-    describesAll(request.copy);
-  request.willBe(again ? "stale" : "no");
-  // The client hears the new description: the new statement is its own from now on.
-  if (again) {
-    session.statements.replace(statement, renewed);
-  }
-  return again;
-}
-
-export function makeAgain(branch: Branch, server: Connection, request: Request): void {
-  const { session } = branch;
-  const { phase } = session;
-  sendAgain(branch, server, request, request.takeCopy(), server.answers.seen);
-  request.onlyOnce(); // not a second time
-  if (phase.kind === "draining" && !session.phase.keeps) {
-    session.to(phase); // the next message waits on
   }
 }
 

@@ -1,7 +1,5 @@
 /** What a client has under way, and a copy of it for as long as it might have to be made again. */
 
-import { fe } from "@quorate/wire/codec.ts";
-import { FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { nothingSeen, type Seen } from "../backend/answers.ts";
 import type { FirstLoss } from "../backend/losses.ts";
 import type { Statement } from "../backend/statements.ts";
@@ -25,8 +23,6 @@ const sent = {
 /** Whether it is made again, which the client doesn't notice. */
 export type Redo =
   | "no"
-  /** Yes, when its error is complete: a statement was stale. */
-  | "stale"
   /** Yes, on another server, when its error is complete: it has failed for reasons that lie where it was. */
   | "elsewhere"
   /** The server has ended it before its commit, and ends the connection. */
@@ -341,42 +337,4 @@ export class Request {
     rest.#asked = this.#asked;
     return rest;
   }
-}
-
-/**
- * Whether everything that the request executes is parsed or described in it, too: only then does the client not rely
- * on an older description, which another plan would belie.
- */
-export function describesAll(request: Buffer): boolean {
-  const told = new Set<string>();
-  let unsure = false;
-  const message = new FrontendReader();
-  for (message.read(request, 0, request.length); message.isReadable; message.readNext(request)) {
-    switch (message.type) {
-      case fe.parse:
-        told.add(message.statement(request));
-        break;
-      case fe.describe:
-        if (message.target === target.statement) {
-          told.add(message.statement(request));
-        } else {
-          unsure = false;
-        }
-        break;
-      case fe.bind:
-        if (unsure) {
-          return false;
-        }
-        unsure = !told.has(message.statement(request));
-        break;
-      case fe.execute:
-        if (unsure) {
-          return false;
-        }
-        break;
-      default:
-        break;
-    }
-  }
-  return true;
 }

@@ -269,7 +269,7 @@ function handleQuery(session: Session, bytes: Buffer, message: FrontendMessage):
     server.ledger.namesTenant(tenantValuesOf(tenantAssignmentsAt(bytes, textAt, next - 1)));
   }
   session.statements.set("", undefined);
-  server.statements.setUnnamed(undefined);
+  server.statements.forgetUnnamed();
   session.activity.count();
   sendBeginning(session, server, bytes, at, next, end);
   return done;

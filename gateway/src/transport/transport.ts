@@ -34,8 +34,6 @@ export interface Link {
   readonly hasWrittenQuery?: boolean;
   /** Whoever has made the present request finds out by itself what it has committed, if its server is lost. */
   readonly settlesLosses?: boolean;
-  /** The present request calls only the gateway's functions and PostgreSQL's own, so later texts keep their meaning. */
-  readonly keepsParsing?: boolean;
   /** Where the present request should go, if its text doesn't tell. */
   readonly route?: Route | undefined;
   /** What a leader must be told in front of the present request. It is given once for each server. */

@@ -108,7 +108,7 @@ export class Fields {
 
 const nameBytes = (name: string): Buffer => Buffer.from(`${name}\0`, "latin1");
 
-/** On shards every statement is the unnamed one. Their pools prepare what comes often. */
+/** On shards every statement is the unnamed one. */
 export const parse = (text: string, types: Buffer): Buffer => message(fe.parse, `\0${text}\0`, types);
 export const bind = (portal: string, values: Buffer): Buffer =>
   message(fe.bind, nameBytes(portal), "\0", values);

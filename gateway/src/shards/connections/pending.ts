@@ -23,14 +23,12 @@ export type Options = {
   readonly isOwn?: boolean;
   /** See `Link.settlesLosses`. */
   readonly settlesLosses?: boolean;
-  /** See `Link.keepsParsing`. */
-  readonly keepsParsing?: boolean | undefined;
   /** Who hears has no room for more, until `readOn`. */
   readonly isFull?: (() => boolean) | undefined;
 };
 
 /** Takes the answer to a request as it comes, without copies or promises. */
-export interface Taker extends Pick<Options, "keepsParsing" | "isFull"> {
+export interface Taker extends Pick<Options, "isFull"> {
   readonly firm: boolean;
   /** Takes the whole messages at the start of the range that it knows. Returns the offset of the first byte that it has not taken. */
   skim(bytes: Buffer, start: number, end: number): number;

@@ -1,6 +1,6 @@
 /**
  * The way of a sharded session to one shard: an ordinary session of that shard's pools, whose client is the gateway
- * itself. So pooling, pins, shared statements, limits and changes of the leader are the same code as without shards.
+ * itself. So pooling, pins, limits and changes of the leader are the same code as without shards.
  * A shard session has one request at a time, and each ends with ReadyForQuery.
  */
 
@@ -102,7 +102,7 @@ export class ShardSession implements Link {
   /** See `setLater`. */
   #unset: readonly string[] | undefined;
   /** See `putOff`. */
-  #front: { readonly statements: readonly Buffer[]; readonly keepsParsing: boolean } | undefined;
+  #front: readonly Buffer[] | undefined;
 
   constructor(shard: ShardName, whole: ShardSessionOwner, clients: Clients) {
     this.shard = shard;
@@ -150,10 +150,6 @@ export class ShardSession implements Link {
 
   get settlesLosses(): boolean {
     return this.#pending?.settlesLosses === true;
-  }
-
-  get keepsParsing(): boolean {
-    return this.#pending?.keepsParsing === true;
   }
 
   get hasWrittenQuery(): boolean {
@@ -323,8 +319,7 @@ export class ShardSession implements Link {
           options,
         );
       }
-      const { statements = [], keepsParsing = false } = this.#front ?? {};
-      this.#front = { statements: [...unset.map(runOf), ...statements], keepsParsing };
+      this.#front = [...unset.map(runOf), ...(this.#front ?? [])];
     }
     if (this.#front === undefined) {
       return this.#send(bytes, options, wrapped);
@@ -340,10 +335,10 @@ export class ShardSession implements Link {
 
   /**
    * A statement of its open transaction whose answer nobody needs goes in front of its next request, which gets its error.
-   * It is in the extended protocol, without a Sync. `keepsParsing` then holds for that whole request.
+   * It is in the extended protocol, without a Sync.
    */
-  putOff(statement: Buffer, keepsParsing: boolean): void {
-    this.#front = { statements: [...(this.#front?.statements ?? []), statement], keepsParsing };
+  putOff(statement: Buffer): void {
+    this.#front = [...(this.#front ?? []), statement];
   }
 
   /** These SET LOCAL statements go with its next request, which gets their error. */
@@ -378,13 +373,9 @@ export class ShardSession implements Link {
   }
 
   #sendWithFront(bytes: Buffer, options: Options): Promise<Answer> {
-    const { statements = [], keepsParsing = false } = this.#front ?? {};
+    const statements = this.#front ?? [];
     this.#front = undefined;
-    return this.#send(Buffer.concat([...statements, bytes]), {
-      ...options,
-      keepsParsing: keepsParsing || options.keepsParsing === true,
-      unheard: statements.length,
-    });
+    return this.#send(Buffer.concat([...statements, bytes]), { ...options, unheard: statements.length });
   }
 
   #send(bytes: Buffer, options: Pending, wrapped?: Wrapped): Promise<Answer> {
@@ -397,7 +388,6 @@ export class ShardSession implements Link {
       }
       const copy = wrapped?.bytes ?? Buffer.from(bytes); // the session may write into what it is given
       void (finishesPrepared(bytes) || this.#mayWrite());
-      this.session.statements.areParsedWith(undefined);
       this.session.data(copy, 0, copy.length);
     });
     return options.firm === true ? pending : this.whole.unlessDeadlocked(this, pending);
@@ -409,7 +399,7 @@ export class ShardSession implements Link {
    */
   pass(bytes: Buffer, start: number, end: number, taker: Taker, before?: Buffer, onlyReads = false): void {
     void (onlyReads || this.#mayWrite());
-    this.#pending = { taker, firm: taker.firm, keepsParsing: taker.keepsParsing, isFull: taker.isFull };
+    this.#pending = { taker, firm: taker.firm, isFull: taker.isFull };
     this.session.drained();
     const unset = this.#takeUnset();
     if (unset !== undefined) {

@@ -52,7 +52,7 @@ import { ReturnedRows } from "./returned-rows.ts";
 import { finishInRuns, markForRuns, writeKeptRows } from "./runs.ts";
 import type { Routed } from "./spread.ts";
 import { whenToSpread } from "./spread-portals.ts";
-import { mayKeepRest, stageLater, stageNow } from "./staging.ts";
+import { stageLater, stageNow } from "./staging.ts";
 
 const batchBytes = 512 * 1024;
 
@@ -161,7 +161,7 @@ async function finishRead(
     }
     count += Number(message[0] === be.dataRow);
   };
-  await reply.run(shardSession, request, hear, true);
+  await reply.run(shardSession, request, hear);
   return commandComplete(`SELECT ${count}`);
 }
 
@@ -211,7 +211,7 @@ async function readAlone(
       shardSessions,
       (shardSession) => (opens && shardSession === gatherer ? Buffer.concat([begin, ask]) : ask),
       false,
-      { route, keepsParsing: true },
+      { route },
     );
     try {
       const outcome = await round.outcome().catch(unlessDeadlock);
@@ -284,14 +284,9 @@ async function* withRuns(
   }
 }
 
-async function stageAll(
-  reply: Reply,
-  shardSessions: readonly ShardSession[],
-  all: Rows,
-  keepsParsing = false,
-): Promise<number> {
+async function stageAll(reply: Reply, shardSessions: readonly ShardSession[], all: Rows): Promise<number> {
   const { left, bytes } = await stageMost(reply, shardSessions, all);
-  await (left.length > 0 && stageLater(reply, shardSessions, left, keepsParsing));
+  await (left.length > 0 && stageLater(reply, shardSessions, left));
   return bytes;
 }
 
@@ -379,8 +374,6 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
     formats,
     temporary,
   };
-  const keepsParsing =
-    isPlainRead || ((formats ?? writers) !== undefined && !usesTemporary && mayKeepRest(reply, routed.scope));
   let bytes = 0;
   let takesTurns = false;
   for (let number = 0; ; number++) {
@@ -388,9 +381,7 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
     const ask = piecesCall({ ...question, text, merges: merges && number === 0 }, number);
     // The triggers of an earlier round may have changed settings.
     await context.transactions.shareSettings(transaction);
-    const round = new Round(reply, shardSessions, () => ask, effect === "locks" || takesTurns, {
-      keepsParsing,
-    });
+    const round = new Round(reply, shardSessions, () => ask, effect === "locks" || takesTurns);
     // The shard that has run last passes its settings on, and that may be the one of a run.
     const unnoted = [...shardSessions];
     const noteRound = (): void => unnoted.splice(0).forEach((each) => void transaction.ranOn(each));
@@ -432,13 +423,12 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
         reply,
         shardSessions,
         keepingCursorLocks(reply, shardSessions, withRuns(reply, round, routed, noteRound)),
-        keepsParsing,
       );
       const most = await stageMost(reply, [gatherer], gathererRows(rows, shared));
       const left = isLast && isPlainRead ? most.left.splice(0) : [];
-      await stageAll(reply, [gatherer], [most.left], keepsParsing);
+      await stageAll(reply, [gatherer], [most.left]);
       bytes += most.bytes;
-      bytes += await stageAll(reply, isLast ? runners : shardSessions, [shared], keepsParsing);
+      bytes += await stageAll(reply, isLast ? runners : shardSessions, [shared]);
       await (isLast &&
         stageNow(shardSessions.filter((each) => outcome.kind !== "staged" || !runners.includes(each))));
       if (outcome.kind === "apart") {

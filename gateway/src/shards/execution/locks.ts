@@ -47,7 +47,7 @@ export async function order(
       rows.push(message);
     }
   };
-  await reply.run(shardSession, request, hear, true); // if the pieces run code, their own request has counted that
+  await reply.run(shardSession, request, hear);
   return rows;
 }
 
@@ -102,7 +102,6 @@ export async function* withLockedRows(
   reply: Reply,
   shardSessions: readonly ShardSession[],
   round: AsyncIterable<readonly Buffer[]>,
-  keepsParsing = false,
 ): AsyncGenerator<readonly Buffer[]> {
   const candidates: Buffer[] = [];
   for await (const rows of round) {
@@ -114,6 +113,6 @@ export async function* withLockedRows(
       throw misunderstood;
     }
     yield* lockPiece(reply, shardSessions, piece, first);
-    await stageLater(reply, shardSessions, [dataRow([`Oend ${piece}`])], keepsParsing);
+    await stageLater(reply, shardSessions, [dataRow([`Oend ${piece}`])]);
   }
 }

@@ -160,7 +160,7 @@ export interface Watcher {
   needsCare(round: Round): void;
 }
 
-type RoundOptions = Pick<Options, "route" | "keepsParsing"> & { readonly watcher?: Watcher };
+type RoundOptions = Pick<Options, "route"> & { readonly watcher?: Watcher };
 
 /** A watcher waits for the end of an answer that has at most one full chunk, see CHUNK_BYTES in output.c. */
 const maxWatchedBytes = 64 * 1024;
@@ -249,21 +249,18 @@ export class Round {
 
   #start(stream: Stream): void {
     const { shardSession } = stream;
-    const { route, keepsParsing, watcher } = this.#options;
+    const { route, watcher } = this.#options;
     const request = Buffer.concat([stream.request, syncBytes]);
     const isFull = (): boolean => stream.bytes > maxHeldBytes;
     const done = (error: Failure | undefined): void => this.#ended(stream, error);
     stream.started = true;
     if (watcher === undefined) {
       const hear = (message: Buffer): void => this.#hear(stream, message);
-      void shardSession
-        .request(request, { hear, isFull, route, keepsParsing })
-        .then(({ error }) => done(error));
+      void shardSession.request(request, { hear, isFull, route }).then(({ error }) => done(error));
       return;
     }
     const taker: Taker = {
       firm: false,
-      keepsParsing,
       isFull,
       done,
       skim: (bytes, start, end) => this.#skim(stream, bytes, start, end),

@@ -137,11 +137,10 @@ export class Reply {
     shardSession: ShardSession,
     bytes: Buffer | readonly Buffer[],
     hear: Hear = (message) => this.hear(message),
-    keepsParsing = false,
   ): Promise<End> {
     this.context.checkCancel();
     const { end, error } = await (Buffer.isBuffer(bytes)
-      ? shardSession.request(bytes, { hear, keepsParsing })
+      ? shardSession.request(bytes, { hear })
       : requestInParts(shardSession, bytes, hear));
     // Only a server names its routine. A shard session that got none still reports the settings of its last use.
     if (

@@ -348,7 +348,6 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
     }
     this.context.meter.passes(shardSession.shard, byId !== undefined, own);
     this.#reader.noteKey(reading, bytes, this.context.meter);
-    shardSession.session.statements.areParsedWith(this.context.catalog.steadyDefinitions);
     const onlyReads = transaction === undefined && fastPlan.onlyReads && parsed.length <= 1;
     if (reading.length === 0) {
       shardSession.pass(bytes, start, end, trip, opening?.messages, onlyReads);
@@ -369,7 +368,7 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
   }
 
   #wide(reading: Wide, bytes: Buffer, start: number): boolean {
-    const { client, shardSessions, transactions, portals, meter, pool, catalog } = this.context;
+    const { client, shardSessions, transactions, portals, meter, pool } = this.context;
     const { fastPlan, wide, text } = reading;
     if (transactions.current !== undefined || this.#mayNeedBlock(fastPlan, 1) || mayBeInvalid.test(text)) {
       return false;
@@ -400,9 +399,6 @@ export class FastPath implements RoundTripOwner, WideReadOwner {
     this.#keep(bytes, start, reading.end);
     client.takeResultSize();
     client.lend();
-    for (const { session } of asked) {
-      session.statements.areParsedWith(catalog.steadyDefinitions);
-    }
     this.#transport.began(); // for the timers that look for deadlocks
     new WideRead(this, reading, asked);
     return true;

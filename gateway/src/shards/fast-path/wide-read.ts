@@ -90,7 +90,7 @@ export class WideRead implements Watcher {
     );
     this.#watches = shardSessions.map((shardSession) => watchForDeadlock(context, shardSession));
     const hear = (notice: Buffer): void => void (this.#withheld?.push(notice) ?? this.#reply.hear(notice));
-    new Round({ context, hear }, shardSessions, () => ask, false, { keepsParsing: true, watcher: this });
+    new Round({ context, hear }, shardSessions, () => ask, false, { watcher: this });
   }
 
   /** Returns the round's outcome if the client can be answered with it. */

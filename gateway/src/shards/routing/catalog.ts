@@ -50,14 +50,12 @@ export class Catalog {
   readonly #poolAt: PoolAt;
   #map: LoadedMap | undefined;
   #oid: string | undefined;
-  #definitions: { readonly sinceMs: number } | undefined;
   #scopes = new Map<string, Scope>();
   readonly #readings = new Map<Pool, Reading>();
   /** Those that pass a pause can't wait for one that doesn't. */
   readonly #passingReadings = new Map<Pool, Reading>();
   readonly #unfinished = new WeakMap<Pool, Unfinished>();
   #askedAtMs = Number.NEGATIVE_INFINITY;
-  #confirmedAtMs = Number.NEGATIVE_INFINITY;
   /** Readings are numbered, so that a slow one doesn't bring back an older map. */
   #begun = 0;
   #taken = 0;
@@ -73,17 +71,6 @@ export class Catalog {
   /** Undefined: the database isn't sharded. */
   get map(): LoadedMap | undefined {
     return this.#map;
-  }
-
-  /**
-   * Another object for each map. Undefined while that is so new that a shard may still have the former definitions, or
-   * hasn't been confirmed lately.
-   */
-  get steadyDefinitions(): object | undefined {
-    const definitions = this.#definitions;
-    const confirmedAtMs = this.#confirmedAtMs;
-    const isSteady = definitions !== undefined && confirmedAtMs - definitions.sinceMs > askEveryMs;
-    return isSteady && this.#transport.nowMs() - confirmedAtMs < 2 * askEveryMs ? definitions : undefined;
   }
 
   get askedAtMs(): number {
@@ -187,7 +174,6 @@ export class Catalog {
       this.#take(map, oid);
     }
     this.#taken = number;
-    this.#confirmedAtMs = nowMs;
     this.#unsharded =
       oid === undefined ? { sinceMs: this.#unsharded?.sinceMs ?? nowMs, lastMs: nowMs } : undefined;
   }
@@ -226,7 +212,6 @@ export class Catalog {
   #take(map: LoadedMap | undefined, oid: string | undefined): void {
     this.#map = map;
     this.#oid = oid;
-    this.#definitions = { sinceMs: this.#transport.nowMs() };
     this.relaying.clear();
     this.#scopes = new Map();
   }

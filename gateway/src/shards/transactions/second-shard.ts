@@ -58,7 +58,6 @@ export async function spreadOf(first: ShardSession, begin?: string): Promise<Spr
   let row: Row = [];
   const request = begin === undefined ? question : Buffer.concat([runOf(begin), question]);
   const { error } = await first.request(request, {
-    keepsParsing: true,
     hear(message) {
       row = message[0] === be.dataRow ? readRow(message, 0) : row;
     },
