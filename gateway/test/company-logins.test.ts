@@ -7,6 +7,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import { TLSSocket } from "node:tls";
 import { createLogger, newAuthority, poll, run } from "@quorate/common";
+import { encodeFilter } from "@quorate/config/ldap-filter.ts";
 import { delegatePassword, delegateUser, type LoginMethod } from "@quorate/config/login-roles.ts";
 import { loginsConfigSchema } from "@quorate/config/logins-config.ts";
 import { audience, keyPair, startIssuer } from "@quorate/lab/company.ts";
@@ -14,7 +15,7 @@ import { message, saslInitialResponse, saslResponse, startup } from "@quorate/wi
 import { fe } from "@quorate/wire/codec.ts";
 import { readBearerToken } from "@quorate/wire/oauth-bearer.ts";
 import { generateKeyPair } from "jose";
-import { EqualityFilter, FilterParser } from "ldapts";
+import { BerWriter, EqualityFilter } from "ldapts";
 import pg from "pg";
 import t, { type Test } from "tap";
 import { Account } from "../src/backend/account.ts";
@@ -24,7 +25,7 @@ import { Shared, type WorkerOptions } from "../src/cluster/shared.ts";
 import { parseConfig } from "../src/config/config.ts";
 import { tlsOf } from "../src/config/config-files.ts";
 import { CompanyLogins } from "../src/logins/company-logins.ts";
-import { dnOf, filterOf, LdapChecker } from "../src/logins/ldap.ts";
+import { dnOf, LdapChecker } from "../src/logins/ldap.ts";
 import { Login, type LoginHost, mockSecretOf } from "../src/logins/login.ts";
 import { TokenChecker } from "../src/logins/oauth.ts";
 import { Startups } from "../src/logins/startup.ts";
@@ -258,10 +259,9 @@ await t.test("names stay text in DNs and filters", async (test) => {
   test.equal(dnOf("$username@a.example", "ada"), "ada@a.example");
   test.equal(dnOf("CORP\\$username", "ada@b.example"), undefined);
   for (const value of ["*", "a)(uid=*", "$&\\2a", "a=b:=c~=d", "José"]) {
-    test.strictSame(
-      FilterParser.parseString(filterOf("(uid=$username)", value)),
-      new EqualityFilter({ attribute: "uid", value }),
-    );
+    const writer = new BerWriter();
+    new EqualityFilter({ attribute: "uid", value }).write(writer);
+    test.equal(encodeFilter("(uid=$username)", value).toString("hex"), writer.buffer.toString("hex"), value);
   }
 });
 

@@ -3,4 +3,3 @@ import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts"
 
 export { orchestratorErrors };
 export const errorTable = orchestratorErrors.table;
-export type OrchestratorErrorCode = keyof typeof errorTable & string;

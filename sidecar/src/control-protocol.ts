@@ -186,7 +186,6 @@ export const fenceResultSchema = z.object({
     .transform((value) => value ?? []),
   status: controlStatusSchema,
 });
-export type FenceResult = z.infer<typeof fenceResultSchema>;
 
 export const positionResultSchema = z.object({ position });
 export const lsnResultSchema = z.object({ lsn: maybeLsn });

@@ -100,6 +100,3 @@ export function changeBetween(before: unknown, now: unknown): Change {
   };
   return { kind: hasNews(before, now) ? "news" : hasProgress ? "progress" : "none", bytes };
 }
-
-/** Tells whether anything but ages has changed. */
-export const isNews = (before: unknown, now: unknown): boolean => changeBetween(before, now).kind !== "none";

@@ -11,7 +11,7 @@ import { sidecarConfigSchema } from "@quorate/config/sidecar-config.ts";
 import { questions } from "@quorate/web-server/insight.ts";
 import { topics } from "@quorate/web-server/routes.ts";
 import type { Command } from "commander";
-import { type Node, parse as parseSql } from "libpg-query";
+import { type Node, parse as parseSql, type SelectStmt } from "libpg-query";
 import { parse, parseAllDocuments } from "yaml";
 import { readSources } from "../../scripts/lib/dist.js";
 import { repoRoot } from "../../scripts/lib/repo.ts";
@@ -102,12 +102,13 @@ function configurations(): Entry[] {
   ];
 }
 
-/** The name that a node of a parse tree gives to a parameter, a column or an object. */
+type Named = Partial<Record<"name" | "colname" | "sval", string> & { val: Node; arg: Node; fields: Node[] }>;
+
+/** The name that a node of a parse tree gives to a parameter, a column or an object. Empty: it gives none. */
 function nameOf(node: Node | undefined): string {
-  const [inner = {}] = Object.values(node ?? {});
-  const { name, colname, sval, relname, fields, val, arg, funcname, functions, items } = inner;
-  const within = (fields ?? funcname)?.at(-1) ?? (functions ?? items)?.[0] ?? val ?? arg;
-  return name ?? colname ?? sval ?? relname ?? (within === undefined ? "*" : nameOf(within));
+  const [{ name, colname, sval, fields, val, arg } = {}] = Object.values(node ?? {}) as Named[];
+  const within = fields?.at(-1) ?? val ?? arg;
+  return name ?? colname ?? sval ?? (within === undefined ? "" : nameOf(within));
 }
 
 /** Functions with their parameters and result columns, and tables and views with their columns. */
@@ -125,7 +126,7 @@ async function sqlObjects(): Promise<Entry[]> {
     }
     if ("ViewStmt" in stmt) {
       const { view, aliases, query = {} } = stmt.ViewStmt;
-      const select = "SelectStmt" in query ? query.SelectStmt : {};
+      const select = (query as { SelectStmt: SelectStmt }).SelectStmt;
       return [[`sql ${view?.relname}`, (aliases ?? (select.larg ?? select).targetList ?? []).map(nameOf)]];
     }
     return [];

@@ -23,9 +23,6 @@ export async function loadParser(): Promise<void> {
   }
 }
 
-/** Earlier releases export this. Once the parser is loaded, it takes a text of any length. */
-export const canParse = (_length: number): boolean => library !== undefined;
-
 /** Throws if the text can't be parsed. */
 export function statementsOf(text: string): Library.ParseResult["stmts"] {
   if (library === undefined) {

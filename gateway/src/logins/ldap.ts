@@ -19,14 +19,7 @@ import {
   trustIn,
   userMark,
 } from "@quorate/config/logins-config.ts";
-import {
-  type BerWriter,
-  Client,
-  Filter,
-  InvalidDNSyntaxError,
-  PresenceFilter,
-  ResultCodeError,
-} from "ldapts";
+import { type BerWriter, Client, InvalidDNSyntaxError, PresenceFilter, ResultCodeError } from "ldapts";
 import { type Checker, type Verdict, wrong } from "./company-dialogues.ts";
 
 /** Of one worker. A directory that hangs must not use up its descriptors. */
@@ -48,10 +41,6 @@ export function dnOf(template: string, user: string): string | undefined {
   );
   return template.replaceAll(userMark, () => escaped);
 }
-
-/** The text of a filter, for programs that import it. Logins use `encodeFilter`. */
-export const filterOf = (template: string, user: string): string =>
-  template.replaceAll(userMark, () => Filter.escape(user));
 
 /** The library sends these bytes as they are. */
 class EncodedFilter extends PresenceFilter {

@@ -90,7 +90,6 @@ export const otherRoles = ["second", "former"] as const;
 
 export type BackupReport = z.infer<typeof backupReportSchema>;
 export type RestorableCommit = z.infer<typeof restorableSchema>;
-export type ReportedProblem = z.infer<typeof problemSchema>;
 export type Alarm = BackupReport["alarms"][number];
 
 /** For a report. */

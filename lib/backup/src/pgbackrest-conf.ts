@@ -5,7 +5,7 @@ import { shellQuote } from "./archive-command.ts";
 import { type BucketKeys, bucketLines, type Lines, type Variables } from "./bucket-conf.ts";
 import { type Machine, processesFor } from "./processes.ts";
 
-export { pushScript, shellQuote } from "./archive-command.ts";
+export { shellQuote } from "./archive-command.ts";
 
 /** `former`: the one that the backups have left. It gets WAL until the new one has a backup. */
 export type RepositoryRole = RepositoryChoice | "former";

@@ -3,7 +3,7 @@ import type { BackupType } from "@quorate/config/backup-config.ts";
 import { z } from "zod";
 import { type BackupNotes, readNotes, type Verified } from "./backup-notes.ts";
 
-export { type ArchivedSegment, type ArchiveListing, emptyListing, parseListing } from "./archive-listing.ts";
+export { type ArchiveListing, emptyListing, parseListing } from "./archive-listing.ts";
 
 export type Backup = Omit<BackupNotes, "verified"> & {
   readonly label: string;

@@ -10,7 +10,7 @@ import { findOsUser, type OsUser } from "./os-user.ts";
 import { readableProgram } from "./program-copy.ts";
 
 export { buildAddon } from "./addon.ts";
-export { asOwnerOf, foreignOwner } from "./as-user.ts";
+export { foreignOwner } from "./as-user.ts";
 export { handOver, letRead } from "./hand-over.ts";
 export { type OsUser, readableProgram };
 

@@ -73,8 +73,6 @@ export function holderOf(subject: string): Revoked {
 export const isSignedBy = (certificate: X509Certificate, root: string): boolean =>
   certificate.verify(new X509Certificate(root).publicKey);
 
-export { saysRevoked } from "./peer-texts.ts";
-
 export type Distrust = { readonly why: string; readonly isRevoked: boolean };
 
 /** For a certificate that TLS has accepted, maybe long ago. */

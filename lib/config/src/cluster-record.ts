@@ -181,6 +181,3 @@ export const closedSchema = "quorate_adoption";
 export const closedSchemaSql = `select n.oid from pg_namespace n join pg_roles r on r.oid = nspowner where nspname = '${closedSchema}' and rolsuper`;
 /** Undoes that closing, and drops the schema. */
 export const reopenSql = `call ${closedSchema}.reopen()`;
-
-/** Earlier releases have published these names. */
-export { type SleepSettings as SleepWish, sleepSettingsSchema as sleepWishSchema };

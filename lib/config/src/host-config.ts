@@ -134,6 +134,3 @@ export function leaveRootOn(dir: string): void {
     restartAs(user, [dir]);
   }
 }
-
-/** Earlier releases have published these names. */
-export { registerClusterName as keeperCluster };

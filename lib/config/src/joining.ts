@@ -85,6 +85,3 @@ export type JoinSpec = z.infer<typeof joinSpecSchema>;
 export type Invitation = z.infer<typeof invitationSchema>;
 export type JoinRequest = z.infer<typeof joinRequestSchema>;
 export type Welcome = z.infer<typeof welcomeSchema>;
-
-/** Earlier releases have published these names. */
-export { type JoinSpec as NodeWish, joinSpecSchema as nodeWishSchema };

@@ -152,7 +152,6 @@ export const loginsConfigSchema = z.strictObject({
   oauth: oauthSchema.optional(),
 });
 
-export type LoginsConfig = z.infer<typeof loginsConfigSchema>;
 export type LdapConfig = z.infer<typeof ldapSchema>;
 export type OauthConfig = z.infer<typeof oauthSchema>;
 

@@ -98,7 +98,7 @@ export function jwksUrlOf(text: string): URL | undefined {
 }
 
 /**
- * A released export, and the stored form of a URL. A program that takes a bare URL for a secret finds a key with which
+ * The stored form of a URL. A program that takes a bare URL for a secret finds a key with which
  * nobody can sign.
  */
 export function storedJwtSecret(text: string): string {

@@ -12,12 +12,6 @@ import type { NodeId } from "./types.ts";
 
 export const nextEra = (highest: number): number => Math.ceil(highest / eraStep + 0.5) * eraStep;
 
-/** The next number of one of `count` regions, as release 0.2 chooses it. */
-export function nextEraOf(highest: number, place: number, count: number): number {
-  const next = nextEra(highest);
-  return next + ((place + count - ((next / eraStep - 1) % count)) % count) * eraStep;
-}
-
 /** The numbers of eras come in rounds. Each round has some for promoted regions, and then some for recovering nodes. */
 const numbersInRound = { regions: 4, nodes: 16 };
 

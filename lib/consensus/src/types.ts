@@ -90,16 +90,6 @@ export function formatPosition(position: Position): string {
   return `${position.term}:${formatLsn(position.lsn)}`;
 }
 
-export function parsePosition(text: string): Position | null {
-  const colon = text.indexOf(":");
-  const termText = text.slice(0, colon);
-  const value = parseLsn(text.slice(colon + 1));
-  if (colon < 1 || !/^\d{1,10}$/.test(termText) || Number(termText) > maxTerm || value === null) {
-    return null;
-  }
-  return { term: term(Number(termText)), lsn: value };
-}
-
 export function compareIds(a: string, b: string): number {
   return a < b ? -1 : a > b ? 1 : 0;
 }

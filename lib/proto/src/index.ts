@@ -1,12 +1,9 @@
 /** What other packages may use of the gRPC contract. */
 export type {
-  CallLimits,
   ConnectOptions,
-  RpcFailure,
   SidecarClient,
   WatchEnd,
   WatchHandlers,
-  WatchOptions,
 } from "./client.ts";
 export { connectSidecar, RpcError, shareConnections } from "./client.ts";
 export { type DiskLevel, type DiskReport, diskLevels, refusesWrites } from "./disk-report.ts";
@@ -26,6 +23,5 @@ export {
   lagSecondsOf,
   missedBy,
   overdueMs,
-  postgresStates,
   suspendedRestMs,
 } from "./types.ts";

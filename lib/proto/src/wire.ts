@@ -545,8 +545,6 @@ export const codecs = {
   },
 } as const;
 
-export { protoFile } from "./services.ts";
-
 export const SidecarService: ServiceClientConstructor = loadService("Sidecar");
 export const ManagementService: ServiceClientConstructor = loadService("Management");
 export const ShardsService: ServiceClientConstructor = loadService("Shards");

@@ -4,4 +4,4 @@ export { catalogStatement } from "./catalog.ts";
 export { databaseErrorAnswer, errorAnswer } from "./errors.ts";
 export { plan } from "./plan.ts";
 export { readSchema, type Schema } from "./schema.ts";
-export type { Answer, DatabaseError, Options, Plan, Request, Rows, Statement, Work } from "./types.ts";
+export type { Answer, DatabaseError, Plan, Request, Rows, Statement, Work } from "./types.ts";

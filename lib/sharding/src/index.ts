@@ -3,8 +3,6 @@
 export {
   type BranchState,
   beginCommit,
-  type Commit,
-  type CommitEffect,
   type CommitEvent,
   type CommitStep,
   type Order,
@@ -20,8 +18,6 @@ export { hashOfText, type Parameter } from "./key-values.ts";
 export {
   evenRanges,
   type Group,
-  type KeyRange,
-  type Relation,
   referenceLockSql,
   type ShardedTable,
   type ShardMap,
@@ -50,24 +46,20 @@ export {
 export { type QuickPlan, quickPlan, quickRoute, Spans } from "./quick-route.ts";
 export { type ClientError, errorOf, type Refusal, type RefusedPlan } from "./refusals.ts";
 export {
-  type Decisions,
   type InDoubt,
   mayDecide,
   nameOf,
   parseName,
-  type Question,
   questionFor,
   settleAfterMs,
   stampSuffix,
-  type Verdict,
   verdictOf,
 } from "./resolve.ts";
-export { type Gathering, type Route, route, rowHashOf, rowOf, soleKeyOf } from "./route.ts";
-export { type SoleKey, withKey } from "./sole-key.ts";
+export { type Gathering, type Route, route, rowHashOf, rowOf } from "./route.ts";
 export { type Cells, ComputedInsert, type Values } from "./texts/computed.ts";
 export { constantsOf } from "./texts/constants.ts";
-export { type Deal, dealRows, inOrderOfValues, type Piece } from "./texts/deal.ts";
-export { defaultSql, type Insert, prepareInsert } from "./texts/insert.ts";
+export { type Deal, dealRows, inOrderOfValues } from "./texts/deal.ts";
+export { type Insert, prepareInsert } from "./texts/insert.ts";
 export { type PartRows, splitWith, temporaryQuery, type WithQuery, withRows } from "./texts/parts.ts";
 export { passwordOf, withVerifier } from "./texts/passwords.ts";
 export { argumentsOfExecute, beforeExecute, partsOfPrepare } from "./texts/prepared.ts";

@@ -84,10 +84,6 @@ export function saslFinal(text: string): Buffer {
   return message(be.authentication, int32Bytes(12), text);
 }
 
-export function md5Request(salt: Uint8Array): Buffer {
-  return message(be.authentication, int32Bytes(5), salt);
-}
-
 export function negotiateVersion(newestMinor: number, unknown: readonly string[]): Buffer {
   const names = unknown.map((name) => `${name}\0`).join("");
   return message(be.negotiateVersion, int32Bytes(newestMinor), int32Bytes(unknown.length), names);

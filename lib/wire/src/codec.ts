@@ -50,7 +50,6 @@ export const be = {
 } as const;
 
 export const protocol30 = 0x0003_0000;
-export const protocol32 = 0x0003_0002;
 export const cancelRequestCode = 80877102;
 export const sslRequestCode = 80877103;
 export const gssRequestCode = 80877104;

@@ -430,6 +430,3 @@ export class Database {
     ).catch(failInOneLine);
   }
 }
-
-/** Earlier releases have published this name. */
-export type { ShardObservation as ShardSight };

@@ -142,6 +142,3 @@ export function clusterIn(fleet: Fleet, { cluster, seats }: Seated): Shard {
     file: { version: 1, cluster, policy: "majority", nodes, tls, app, ...unused },
   };
 }
-
-/** Earlier releases have published these names. */
-export { registerClusterOf as keeperOf };

@@ -77,21 +77,3 @@ export function forkOf(a: readonly Span[], b: readonly Span[]): number {
   }
   return fork;
 }
-
-/** "55567": a log as its records' terms, as the scenarios write it. */
-export function formatLog(records: readonly LogRecord[]): string {
-  return records.map((record) => `${record.term}${letter(record.body)}`).join(" ");
-}
-
-function letter(body: Body): string {
-  switch (body.kind) {
-    case "begin":
-      return ":ok";
-    case "data":
-      return `:w${body.write}`;
-    case "ruleset":
-      return `:rs${body.ruleset.version}`;
-    default:
-      return body satisfies never;
-  }
-}

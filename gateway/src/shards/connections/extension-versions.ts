@@ -5,7 +5,7 @@ export const knowsChangesSql =
   "EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname OPERATOR(pg_catalog.=) 'quorate_sharding' " +
   "AND extversion OPERATOR(pg_catalog.<>) '1.0')";
 
-/** The version of the SQL that the server's library brings. Release 0.2 exported this name. */
+/** The version of the SQL that the server's library brings. */
 export const librarySql = "pg_catalog.current_setting('quorate.sql_version', true)";
 
 /** The SQL has version 1.2 or later, so the shard knows `quorate.policy_key()` and checks its answers. */

@@ -28,9 +28,6 @@ export type About = {
   readonly bound?: { readonly values: Uint8Array; readonly types: Uint8Array } | undefined;
 };
 
-/** Release 0.2 exported this name. */
-export type KeyedRoute = Route;
-
 /** The steps of one statement come one after the other, with those of a few other clients in between. */
 const maxKept = 4;
 const kept = new Map<string, Parsed>();

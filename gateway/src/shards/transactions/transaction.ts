@@ -330,11 +330,6 @@ export class Transaction {
     return { shards: [...all], arrival };
   }
 
-  /** Release 0.3 exported this name. `unfired` also gives the order of the shards. */
-  get deferredArrival(): Arrival {
-    return (this.#deferring?.shards.length ?? 0) > 1 ? "by shard" : "in order";
-  }
-
   get unfired(): Deferring {
     return this.#unfired;
   }

@@ -4,7 +4,6 @@ import path from "node:path";
 
 export {
   isVersionAtLeast as isAtLeast,
-  oldestPgbackrest as minimumVersion,
   parsePgbackrestVersion as parseVersion,
 } from "@quorate/common";
 

@@ -2,7 +2,7 @@
 export * from "./answers.ts";
 export { Coverage, type EmptyStatement } from "./coverage.ts";
 export { type Case, type SlowStatement, Tally } from "./findings.ts";
-export { DrawnIds, type IdColumn, type SequenceStep } from "./ids.ts";
+export { DrawnIds, type IdColumn } from "./ids.ts";
 export { judgeAnswers, type Verdict, verdictOfRows, wayAfter } from "./judge.ts";
 export { formatOf, LogReader } from "./log.ts";
 export {

@@ -101,8 +101,3 @@ export class Ledger {
     this.#copied.clear();
   }
 }
-
-/** Removes the rows of a workflow that has ended. */
-export async function forgetWorkflow(target: pg.Client, ledger: TableName, id: string): Promise<void> {
-  await target.query(`delete from ${sqlName(ledger)} where starts_with(name, $1)`, [`quorate_${id}`]);
-}

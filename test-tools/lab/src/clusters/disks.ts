@@ -6,7 +6,6 @@ import { execFile } from "node:child_process";
 import { existsSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
 import { promisify } from "node:util";
-import { poll } from "@quorate/common";
 import { paths } from "@quorate/control/providers/local/files.ts";
 import { mountImage } from "../servers/disk.ts";
 import type { LabCluster } from "./lab-cluster.ts";
@@ -52,20 +51,6 @@ async function emptyDisk(lab: LabCluster, id: string): Promise<void> {
     rmSync(path.join(node, lost), { recursive: true, force: true });
   }
   await runFile("umount", [node]);
-}
-
-/**
- * Replaces the disks of nodes that lack what they have acknowledged. No test calls this, but releases have published
- * it.
- */
-export async function replaceSetBack(lab: LabCluster): Promise<void> {
-  for (const { id } of (await lab.waitUntilWhole()).nodes.filter(({ ignored }) => ignored === "set_back")) {
-    const powerOn = await lab.powerOff(id);
-    await emptyDisk(lab, id);
-    await powerOn();
-    const counts = async () => (await lab.waitUntilWhole()).nodes.every((node) => node.counts);
-    await poll(counts, { what: `the new data of ${id} to count`, timeoutMs: 90_000, intervalMs: 200 });
-  }
 }
 
 /**

@@ -4,8 +4,6 @@ import { closeSync, openSync, readFileSync } from "node:fs";
 import { poll } from "@quorate/common";
 import { searchPath } from "./programs.ts";
 
-export type Daemon = ReturnType<typeof startDaemon>;
-
 export const flags = (values: Readonly<Record<string, string | number | boolean>>): string[] =>
   Object.entries(values).map(([name, value]) => `--${name}=${value}`);
 

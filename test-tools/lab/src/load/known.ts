@@ -70,6 +70,3 @@ export function nextSpace(known: Known): string | undefined {
   known.spaces += 1;
   return `/proc/self/cwd/spaces/${known.spaces}`;
 }
-
-/** Earlier releases have published these names. */
-export { maxSpaces as mostSpaces };
