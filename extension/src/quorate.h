@@ -42,7 +42,7 @@
  *	sharding/catalog/		The map: is this database a shard, and where are the rows?
  *	sharding/state/			How long variables last, and those that all features read.
  *
- * quorate.c installs them.  updates.c updates their SQL.
+ * quorate.c installs them.  updates.c updates their SQL.  prepared.c lists prepared transactions.
  * admission.c lists what every statement must pass, in any database.
  * gateway_protocol.h has the values that gateways read in errors and notices.
  *
@@ -80,6 +80,16 @@ struct Node;
 struct QueryDesc;
 extern void quorate_before_query(struct QueryDesc *query, int eflags);
 extern void quorate_before_utility(struct Node *statement);
+
+/* prepared.c */
+typedef struct PreparedTransaction
+{
+	TransactionId xid;
+	char	   *gid;
+	Oid			database;
+} PreparedTransaction;
+
+extern struct List *quorate_prepared_transactions(void);
 
 /* built_in_statements.c */
 extern void quorate_install_built_in_statements(void);

@@ -100,6 +100,7 @@ t.test("each row of the table is needed, and the page shows them", async (t) => 
     requests: [0, 1],
     unsynced: [false, true],
     worst: Object.values(nature),
+    finishesPrepared: [false, true],
     serversLost: [1, 2],
     committed: [undefined, "nothing", "something"],
   };

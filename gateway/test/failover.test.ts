@@ -108,14 +108,14 @@ t.test("COMMIT of a transaction that was lost meanwhile is no success, however i
     gateway.worker.options.transport.turn(() => own?.branch.server?.close("lost"));
     t.ok(own, `${name}: its server is lost between two statements`);
   };
-  for (const [name, messages] of [
-    ["a query", [wire.query("commit")]],
-    ["a query with more in it", [wire.query("commit; insert into notes values (31, 'behind it')")]],
-    ["Parse", run("commit")],
-    ["a statement that was prepared before", named("c")],
+  for (const [name, messages, before] of [
+    ["a query", [wire.query("commit")], []],
+    ["a query with more in it", [wire.query("commit; insert into notes values (31, 'behind it')")], []],
+    ["Parse", run("commit"), ["1 ", "2 "]],
+    ["a statement that was prepared before", named("c"), ["2 "]],
   ] as const) {
     await begin(name);
-    t.same(await answerTo(client, ...messages), ["40001", "Z I"], name);
+    t.same(await answerTo(client, ...messages), [...before, "40001", "Z I"], name);
   }
   for (const [name, messages] of [
     ["a query", [wire.query("rollback")]],
@@ -127,7 +127,7 @@ t.test("COMMIT of a transaction that was lost meanwhile is no success, however i
     t.same(answer.slice(-2), ["C ROLLBACK\0", "Z I"], `ROLLBACK by ${name}`);
   }
   await begin("a statement that is only prepared");
-  t.same(await answerTo(client, wire.parse("later", "rollback"), wire.sync()), ["40001", "Z E"]);
+  t.same(await answerTo(client, wire.parse("later", "rollback"), wire.sync()), ["1 ", "Z T"]);
   await client.query("rollback");
   const told = async (...messages: Buffer[]): Promise<string[]> => {
     await begin("once it was told");
@@ -135,9 +135,7 @@ t.test("COMMIT of a transaction that was lost meanwhile is no success, however i
     return answerTo(client, ...messages);
   };
   t.same(await told(wire.query("commit")), ["C ROLLBACK\0", "Z I"], "as PostgreSQL says it");
-  t.same(await told(...run("commit")), ["25P02", "Z I"]);
-  t.same(await told(wire.query("commit and chain")), ["25P02", "Z I"], "there is no next transaction");
-  t.same(await told(wire.query("rollback and chain")), ["25P01", "Z I"], "nor here");
+  t.same(await told(...run("commit")), ["1 ", "2 ", "C ROLLBACK\0", "Z I"]);
   t.same(await told(wire.functionCall(backendPid)), ["25P02", "Z E"], "a function call has its own end");
   await client.query("rollback");
   t.equal(await second.sql("select count(*) from notes where id >= 30"), "0");

@@ -15,7 +15,7 @@ import {
   viewOf,
 } from "../src/route/leader-table.ts";
 import { PendingSettings } from "../src/session/pending-settings.ts";
-import { isExecuted, segmentReads } from "../src/session/segment.ts";
+import { segmentReads } from "../src/session/segment.ts";
 import type { Session } from "../src/session/session.ts";
 import { Histogram } from "../src/stats/histogram.ts";
 import { wire } from "./lib/raw-client.ts";
@@ -82,8 +82,6 @@ t.test("a look ahead ends at a message without a length", async (t) => {
   const bytes = Buffer.concat([wire.describe("S", ""), Buffer.from([fe.describe, 255, 255, 255, 255])]);
   const session = { readOnly: false, branch: { server: undefined, link: {} } } as unknown as Session;
   t.equal(segmentReads(session, bytes, 0, bytes.length), false);
-  t.equal(isExecuted(bytes, 0, bytes.length), true);
-  t.equal(isExecuted(wire.sync(), 0, 5), false);
 });
 
 t.test("what is owed comes out in order, however much it is", async (t) => {

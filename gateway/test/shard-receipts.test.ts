@@ -52,3 +52,21 @@ t.test(
     }
   },
 );
+
+t.test("a rollback to a savepoint of a lost transaction gets the error that can be retried", async (t) => {
+  const codeOf = (sql: string) =>
+    client.query(sql).then(
+      ({ command }) => command,
+      ({ code }) => code,
+    );
+  for (const work of [
+    "insert into items values (1, null)",
+    "insert into items select generate_series(1, 8), null",
+  ]) {
+    await client.query(`begin; ${work}; savepoint a`);
+    losing = "INSERT 0 1";
+    const codes = [await codeOf("insert into items values (1, null)"), await codeOf("rollback to a")];
+    codes.push(await codeOf("rollback"));
+    t.same([codes, await count("true")], [["40001", "40001", "ROLLBACK"], 0], work);
+  }
+});

@@ -53,6 +53,7 @@ typedef struct Found
 {
 	Receipt		receipt;
 	TransactionId xid;
+	PreparedEnd prepared;		/* all zero for an ordinary receipt */
 	XLogRecPtr	commit_end;
 	char	   *hex;
 } Found;
@@ -131,12 +132,19 @@ note_committed(LostConnection *lost, XLogRecPtr end)
 static void
 read_receipt(XLogReaderState *record, List *asked)
 {
-	const size_t head = RECEIPT_MARK_LENGTH + sizeof(Receipt);
+	size_t		head = RECEIPT_MARK_LENGTH + sizeof(Receipt);
 	const char *data = XLogRecGetData(record);
 	size_t		length = XLogRecGetDataLen(record);
+	bool		is_of_prepared = length >= head + sizeof(PreparedEnd) && memcmp(data, PREPARED_MARK, RECEIPT_MARK_LENGTH) == 0;
 	Receipt		receipt;
+	PreparedEnd prepared = {0};
 
-	if (length < head || memcmp(data, RECEIPT_MARK, RECEIPT_MARK_LENGTH) != 0)
+	if (is_of_prepared)
+	{
+		memcpy(&prepared, data + head, sizeof(prepared));
+		head += sizeof(prepared);
+	}
+	else if (length < head || memcmp(data, RECEIPT_MARK, RECEIPT_MARK_LENGTH) != 0)
 		return;
 	memcpy(&receipt, data + RECEIPT_MARK_LENGTH, sizeof(receipt));
 	foreach_ptr(LostConnection, lost, asked)
@@ -144,12 +152,31 @@ read_receipt(XLogReaderState *record, List *asked)
 		/* The numbers of requests wrap around. */
 		if (lost->connection != receipt.connection || (int32) (receipt.request - lost->request) < 0)
 			continue;
+		/* PEER(0.4): The receipt for a prepared transaction is followed by a vague one for such leaders. */
+		if (!is_of_prepared && lost->pending != NULL && TransactionIdIsValid(lost->pending->prepared.xid))
+			continue;
 		lost->pending = palloc(sizeof(Found));
-		*lost->pending = (Found) {receipt, XLogRecGetXid(record), InvalidXLogRecPtr, palloc0(2 * (length - head) + 1)};
+		*lost->pending = (Found) {receipt, is_of_prepared ? InvalidTransactionId : XLogRecGetXid(record), prepared, InvalidXLogRecPtr, palloc0(2 * (length - head) + 1)};
 		hex_encode(data + head, length - head, lost->pending->hex);
-		if (!TransactionIdIsValid(lost->pending->xid))
+		if (!is_of_prepared && !TransactionIdIsValid(lost->pending->xid))
 			note_committed(lost, record->EndRecPtr);
 	}
+}
+
+/* Returns the prepared transaction that this record ends. */
+static TransactionId
+prepared_xid_of(XLogReaderState *record, uint8 kind)
+{
+	xl_xact_parsed_commit commit;
+	xl_xact_parsed_abort abort;
+
+	if (kind == XLOG_XACT_COMMIT_PREPARED)
+	{
+		ParseCommitRecord(XLogRecGetInfo(record), (xl_xact_commit *) XLogRecGetData(record), &commit);
+		return commit.twophase_xid;
+	}
+	ParseAbortRecord(XLogRecGetInfo(record), (xl_xact_abort *) XLogRecGetData(record), &abort);
+	return abort.twophase_xid;
 }
 
 static void
@@ -157,11 +184,16 @@ read_end_of_transaction(XLogReaderState *record, List *asked)
 {
 	uint8		kind = XLogRecGetInfo(record) & XLOG_XACT_OPMASK;
 
-	if (kind != XLOG_XACT_COMMIT && kind != XLOG_XACT_PREPARE)
-		return;
 	foreach_ptr(LostConnection, lost, asked)
 	{
-		if (lost->pending != NULL && lost->pending->xid == XLogRecGetXid(record))
+		Found	   *found = lost->pending;
+
+		if (found == NULL)
+			continue;
+		if (TransactionIdIsValid(found->prepared.xid) ?
+			kind == found->prepared.record && prepared_xid_of(record, kind) == found->prepared.xid :
+			(kind == XLOG_XACT_COMMIT || kind == XLOG_XACT_PREPARE) &&
+			TransactionIdIsValid(found->xid) && found->xid == XLogRecGetXid(record))
 			note_committed(lost, record->EndRecPtr);
 	}
 }

@@ -8,6 +8,15 @@
  * Every commit of such a connection has one, so a request without a receipt in
  * the final log has committed nothing.
  *
+ * A receipt must belong to a transaction of its request, so these are all the
+ * transactions that a backend begins by itself:
+ *
+ *	- Login triggers run before the connection has its number.
+ *	- Those that catch up with invalidations or read notifications get no ID.
+ *	- Procedures, VACUUM and the like begin theirs within the request.
+ *	- The one that drops temporary tables at the exit commits after the request's
+ *	  own has been aborted.  So an exiting process writes no receipt.
+ *
  * A connection asks for this with quorate_own.receipts=on, and is told a random
  * number and a key at the end of its login.  The answer is encrypted with that
  * key, because a statement may return what no table stores, such as the clear
@@ -52,6 +61,7 @@
 
 #include "clients/clients.h"
 #include "clients/receipts.h"
+#include "sharding/catalog/catalog.h"
 
 #define TICKET_PARAMETER	"quorate_own.ticket"
 #define KEY_LENGTH			32
@@ -83,6 +93,7 @@ static struct
 
 static bool wants_receipts = false;
 static bool may_notify = false;
+static bool ends_prepared = false;
 static Receipt next_receipt;
 static EVP_CIPHER_CTX *cipher = NULL;
 
@@ -94,7 +105,7 @@ static PQcommMethods keeping_methods;
 static ExecutorRun_hook_type next_ExecutorRun = NULL;
 static ProcessUtility_hook_type next_ProcessUtility = NULL;
 
-#define writes_receipts()	(next_receipt.connection != 0)
+#define writes_receipts()	(next_receipt.connection != 0 && !proc_exit_inprogress)
 
 /*
  * The connection
@@ -283,7 +294,7 @@ is_last_statement(PlannedStmt *plan, const char *text)
  */
 
 static void
-write_receipt(char status)
+write_receipt(char status, PreparedEnd *prepared)
 {
 	static char text[HEAD_LENGTH + COMPLETION_TAG_BUFSIZE + TAIL_LENGTH];
 	uint32		length = pg_hton32(answer.length);
@@ -310,8 +321,10 @@ write_receipt(char status)
 		elog(ERROR, "could not encrypt the receipt of this transaction");
 
 	XLogBeginInsert();
-	XLogRegisterData(RECEIPT_MARK, RECEIPT_MARK_LENGTH);
+	XLogRegisterData(prepared != NULL ? PREPARED_MARK : RECEIPT_MARK, RECEIPT_MARK_LENGTH);
 	XLogRegisterData(&next_receipt, sizeof(next_receipt));
+	if (prepared != NULL)
+		XLogRegisterData(prepared, sizeof(PreparedEnd));
 	XLogRegisterData(text, size);
 	(void) XLogInsert(RM_XLOG_ID, XLOG_NOOP);
 	next_receipt.serial++;
@@ -319,6 +332,32 @@ write_receipt(char status)
 	/* A transaction that has changed only temporary or unlogged tables still doesn't wait for a flush. */
 	if (!has_written)
 		XactLastRecEnd = InvalidXLogRecPtr;
+}
+
+/* PostgreSQL has no hook between finding a prepared transaction and ending it, so we find it first. */
+static void
+write_receipt_of_prepared(TransactionStmt *control, bool is_top_level)
+{
+	bool		commits = control->kind == TRANS_STMT_COMMIT_PREPARED;
+	CommandTag	tag = commits ? CMDTAG_COMMIT_PREPARED : CMDTAG_ROLLBACK_PREPARED;
+	PreparedEnd end = {InvalidTransactionId, commits ? XLOG_XACT_COMMIT_PREPARED : XLOG_XACT_ABORT_PREPARED};
+
+	PreventInTransactionBlock(is_top_level, GetCommandTagName(tag));
+	foreach_ptr(PreparedTransaction, prepared, quorate_prepared_transactions())
+	{
+		if (strcmp(prepared->gid, control->gid) == 0)
+			end.xid = prepared->xid;
+	}
+	/* If it were prepared in the next moment, the command would end it without a receipt. */
+	if (!TransactionIdIsValid(end.xid))
+		ereport(ERROR,
+				(errcode(ERRCODE_UNDEFINED_OBJECT),
+				 errmsg("prepared transaction with identifier \"%s\" does not exist", control->gid)));
+	SetQueryCompletion(&answer.completion, tag, 0);
+	answer.is_of_query = !ActivePortal->visible;
+	write_receipt(STATUS_IDLE, &end);
+	answer.completion.commandTag = CMDTAG_UNKNOWN;
+	ends_prepared = true;
 }
 
 static void
@@ -331,13 +370,19 @@ note_utility(PlannedStmt *plan, const char *text, bool is_read_only, ProcessUtil
 
 	may_notify |= IsA(plan->utilityStmt, NotifyStmt);
 
-	/* These end another transaction than their own.  A receipt without a transaction says that they may have done so. */
 	if (control != NULL && writes_receipts() &&
 		(control->kind == TRANS_STMT_COMMIT_PREPARED || control->kind == TRANS_STMT_ROLLBACK_PREPARED))
-		write_receipt(STATUS_CONTINUES);
+	{
+		/* On a shard, only gateways prepare transactions, and they settle those by the decision. */
+		if (answers_gateway() && !is_shard())
+			write_receipt_of_prepared(control, context == PROCESS_UTILITY_TOPLEVEL);
+		/* PEER(0.4): Such a leader knows only this receipt, which says that the command may have taken effect. */
+		write_receipt(STATUS_CONTINUES, NULL);
+	}
 
 	(next_ProcessUtility ? next_ProcessUtility : standard_ProcessUtility) (plan, text, is_read_only, context, params,
 																		   environment, receiver, completion);
+	ends_prepared = false;
 	if (context != PROCESS_UTILITY_TOPLEVEL || completion == NULL || !answers_gateway())
 		return;
 	if (completion->commandTag == CMDTAG_UNKNOWN)
@@ -374,13 +419,21 @@ before_commit(XactEvent event, void *arg)
 	bool		notifies = may_notify;
 
 	may_notify = false;
+	if (event == XACT_EVENT_ABORT)
+	{
+		answer.completion.commandTag = CMDTAG_UNKNOWN;
+		/* Another session may still end the prepared transaction. */
+		if (ends_prepared && writes_receipts())
+			write_receipt(STATUS_CONTINUES, &(PreparedEnd) {InvalidTransactionId, 0});
+		ends_prepared = false;
+	}
 	if (!writes_receipts() || (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE))
 		return;
 	/* A transaction that only notifies would get its ID after this callback. */
 	if (notifies)
 		(void) GetTopTransactionId();
 	if (TransactionIdIsValid(GetTopTransactionIdIfAny()))
-		write_receipt(status_after_commit());
+		write_receipt(status_after_commit(), NULL);
 }
 
 static void

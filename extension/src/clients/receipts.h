@@ -25,6 +25,18 @@ typedef struct Receipt
 	uint32		serial;			/* how many receipts it had written */
 } Receipt;
 
+/*
+ * COMMIT PREPARED and ROLLBACK PREPARED end another transaction than their own.  Their receipt has a mark of its own,
+ * and this between the Receipt and the answer.  It counts only if the record that it names follows.
+ */
+#define PREPARED_MARK		"qrcx"
+
+typedef struct PreparedEnd
+{
+	TransactionId xid;			/* invalid: the command has failed, so its receipt is withdrawn */
+	uint32		record;			/* XLOG_XACT_COMMIT_PREPARED or XLOG_XACT_ABORT_PREPARED */
+} PreparedEnd;
+
 /* receipts.c */
 extern Size quorate_receipts_size(void);
 extern void quorate_attach_receipts(void);

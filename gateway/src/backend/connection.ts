@@ -432,7 +432,8 @@ export class Connection implements LinkOwner {
     this.#phase = "retired";
     this.#link.destroy();
     const lsn = this.#committedLsn > ticket.lsn ? this.#committedLsn : ticket.lsn;
-    const lost = { ticket, endpoint: this.endpoint, request: this.received.request, lsn };
+    const { request } = this.received;
+    const lost = { ticket, endpoint: this.endpoint, request, count: this.ledger.countReady(), lsn };
     this.owner.inquire(lost, (finding) => {
       if (this.#phase !== "closed") {
         this.#verdict = this.#judge(finding);

@@ -6,6 +6,7 @@
 import { be, int32, maxMessageBytes } from "@quorate/wire/codec.ts";
 import type { Connection } from "./connection.ts";
 import { owed } from "./ledger.ts";
+import { LongReport } from "./long-report.ts";
 import type { MemoryEstimate } from "./memory-estimate.ts";
 import type { Progress } from "./receipts.ts";
 import { handleMessage } from "./server-messages.ts";
@@ -33,7 +34,7 @@ for (const type of [
 ]) {
   whole[type] = 1;
 }
-/** A server that sends a longer control message than this is broken. */
+/** A longer error or notice is shortened. A server that sends a longer message during the login is broken. */
 const longestControl = 16 * 1024 * 1024;
 /** Up to this length, other messages are passed on whole, too: if the server is lost, no error can follow a part of one. */
 const longestHeld = 32 * 1024;
@@ -42,6 +43,7 @@ export class Frames {
   readonly #connection: Connection;
   #passing = 0;
   #passOn = false;
+  #report: LongReport | undefined;
   #carry: Buffer = emptyBuffer;
   #carryLength = 0;
   #paused = false;
@@ -61,6 +63,7 @@ export class Frames {
   /** Forgets the beginning of a message that the client has had nothing of. */
   dropIncomplete(): void {
     this.#carryLength = 0;
+    this.#report = undefined;
   }
 
   data(bytes: Buffer, start: number, end: number): void {
@@ -69,10 +72,9 @@ export class Frames {
     if (this.#carryLength > 0 && at < end) {
       at = this.#finishCarry(bytes, at, end);
     }
-    if (at >= end) {
-      return;
+    if (at < end && this.#connection.phase !== "closed") {
+      at = this.#scan(bytes, at, end, 0);
     }
-    at = this.#scan(bytes, at, end, 0);
     if (at < end && this.#connection.phase !== "closed") {
       this.#keep(bytes, at, end);
     }
@@ -102,6 +104,9 @@ export class Frames {
 
   /** Passes on the part of a streamed message that is here, and returns where it ends. */
   #pass(bytes: Buffer, start: number, end: number): number {
+    if (this.#report !== undefined) {
+      return this.#shorten(this.#report, bytes, start, end);
+    }
     if (this.#passing === 0) {
       return start;
     }
@@ -111,6 +116,22 @@ export class Frames {
     }
     this.#passing -= stop - start;
     return stop;
+  }
+
+  #shorten(report: LongReport, bytes: Buffer, start: number, end: number): number {
+    const stop = report.add(bytes, start, end);
+    const { shortened } = report;
+    if (shortened !== undefined) {
+      this.#report = undefined;
+      this.#scan(shortened, 0, shortened.length, end - stop);
+    }
+    return stop;
+  }
+
+  /** The message is never kept as a whole. */
+  #isTooLong(type: number, length: number): boolean {
+    const isReport = type === be.error || type === be.notice;
+    return length > longestControl && (isReport || this.#connection.phase === "login");
   }
 
   #keep(bytes: Buffer, start: number, end: number): void {
@@ -141,7 +162,7 @@ export class Frames {
       whole[this.#carry[0] as number] === 1 ||
       this.#connection.ledger.head === owed.internal ||
       this.#connection.phase === "login";
-    if (needsAll && total > this.#carryLength && total <= longestControl) {
+    if (needsAll && total > this.#carryLength && !this.#isTooLong(this.#carry[0] as number, total - 1)) {
       const stop = Math.min(end, at + total - this.#carryLength);
       this.#keep(bytes, at, stop);
       at = stop;
@@ -231,11 +252,16 @@ export class Frames {
         rows = 0;
       }
       if (next > end && (internal || whole[type] === 1 || connection.phase === "login")) {
-        if (length > longestControl) {
+        if (!this.#isTooLong(type, length)) {
+          break;
+        }
+        if (connection.phase === "login") {
           connection.broken(`control message of length ${length}`);
           return end;
         }
-        break;
+        answers.forward(bytes, run, at);
+        this.#report = new LongReport(type, length - 4);
+        return this.#report.add(bytes, at + 5, end);
       }
       const upTo = Math.min(next, end);
       this.#count(type, end - next + beyond);

@@ -1,6 +1,7 @@
 /**
  * Asks the leader what lost connections have committed (extension/src/clients/lost_requests.c). It waits for a
- * connection like a client. All connections that a pool loses meanwhile share the question, and so one search of the log.
+ * connection like a client. Connections that a pool loses meanwhile share one search of the log, but only if none of
+ * them can make it longer or its answer large, because that would cost the others their outcome.
  */
 import type { WireError } from "@quorate/wire/errors.ts";
 import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
@@ -18,13 +19,19 @@ const maxOtherServers = 3;
 /** A server that can't prove that it leads, or is being stopped. */
 const passingError = /^(QR003|57P0|25006)/;
 
+/** The answer has up to 16 kB for each request that has committed. */
+const maxSharedRequests = 8;
+
 type Question = LostRequests & {
   /** Later servers that were lost over it. */
   readonly losses: Endpoint[];
+  /** No other question is asked with it. */
+  isAlone: boolean;
   done: ((finding: Finding) => void) | undefined;
 };
 
-const waiting = new WeakMap<Pool, Inquiry>();
+/** The inquiries that wait for a connection, by the position at which they search. */
+const waiting = new WeakMap<Pool, Map<bigint, Inquiry>>();
 
 function finish(question: Question, finding: Finding): void {
   const { done } = question;
@@ -33,11 +40,20 @@ function finish(question: Question, finding: Finding): void {
 }
 
 function ask(pool: Pool, questions: readonly Question[]): void {
-  const earlier = waiting.get(pool);
-  const inquiry = earlier ?? new Inquiry(pool);
-  inquiry.questions.push(...questions);
-  if (earlier === undefined) {
-    waiting.set(pool, inquiry);
+  const shared = waiting.getOrInsertComputed(pool, () => new Map());
+  const begun: Inquiry[] = [];
+  for (const question of questions) {
+    let inquiry = question.isAlone ? undefined : shared.get(question.lsn);
+    if (inquiry === undefined) {
+      inquiry = new Inquiry(pool, question.lsn);
+      begun.push(inquiry);
+    }
+    if (!question.isAlone) {
+      shared.set(question.lsn, inquiry);
+    }
+    inquiry.questions.push(question);
+  }
+  for (const inquiry of begun) {
     const server = pool.acquire(inquiry);
     if (server !== undefined) {
       inquiry.granted(server);
@@ -47,14 +63,13 @@ function ask(pool: Pool, questions: readonly Question[]): void {
 
 /** Calls `done` once, and at the latest after the pool's `waitMs`. */
 export function inquire(pool: Pool, lost: LostRequests, done: (finding: Finding) => void): void {
-  const question: Question = { ...lost, losses: [], done };
+  const question: Question = { ...lost, losses: [], isAlone: lost.count > maxSharedRequests, done };
   pool.host.later(pool.limits.waitMs, () => finish(question, { kind: "late" }));
   // The connections of one server are lost together.
   pool.host.later(0, () => ask(pool, [question]));
 }
 
-function sqlOf(questions: readonly Question[], timeoutMs: number): string {
-  const from = questions.reduce((least, { lsn }) => (lsn < least ? lsn : least), 2n ** 64n);
+function sqlOf(from: bigint, questions: readonly Question[], timeoutMs: number): string {
   const requests = questions.map(({ ticket, request }) => `${ticket.connection} ${request}`);
   const text = [`${questions[0]?.ticket.cluster} ${from}`, ...requests].join();
   return `SET LOCAL statement_timeout = ${timeoutMs}; SET LOCAL lock_timeout = 0; SET LOCAL search_path TO pg_catalog;
@@ -64,10 +79,12 @@ SELECT set_config('quorate_own.lost_requests', '${text}', true) /* gateway */; $
 class Inquiry extends OwnWaiter {
   readonly questions: Question[] = [];
   readonly #pool: Pool;
+  readonly #from: bigint;
 
-  constructor(pool: Pool) {
+  constructor(pool: Pool, from: bigint) {
     super();
     this.#pool = pool;
+    this.#from = from;
   }
 
   /** The other connections of the pool may be waiting for the locks of a process that this question ends. */
@@ -77,7 +94,10 @@ class Inquiry extends OwnWaiter {
 
   /** Later questions go into another inquiry. */
   #takeOpen(): Question[] {
-    waiting.delete(this.#pool);
+    const shared = waiting.get(this.#pool);
+    if (shared?.get(this.#from) === this) {
+      shared.delete(this.#from);
+    }
     return this.questions.filter(({ done }) => done !== undefined);
   }
 
@@ -93,7 +113,7 @@ class Inquiry extends OwnWaiter {
       this.#pool.release(server);
       return;
     }
-    server.internal(sqlOf(asked, this.#pool.limits.waitMs), (result) => {
+    server.internal(sqlOf(this.#from, asked, this.#pool.limits.waitMs), (result) => {
       const isLost = server.phase === "closed";
       if (!isLost) {
         this.#pool.release(server);

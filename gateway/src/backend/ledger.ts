@@ -264,6 +264,10 @@ export class Ledger {
     const effects = this.#facts[this.#head]?.effects;
     return effects?.[this.head === owed.query ? this.#completed++ : 0];
   }
+  /** A statement with an effect has completed, of the query that is being answered. */
+  get hasCompleted(): boolean {
+    return this.#completed > 0;
+  }
   /** So many statements of the query that is being answered. */
   #completed = 0;
 

@@ -48,6 +48,7 @@ export type LostRequests = {
   readonly ticket: Ticket;
   readonly endpoint: Endpoint;
   readonly request: number;
+  readonly count: number;
   readonly lsn: bigint;
 };
 

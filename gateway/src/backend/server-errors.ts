@@ -4,7 +4,8 @@ import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, readError, readErrorFields, severityAt, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "./connection.ts";
 import { errorCondition } from "./extension-protocol.ts";
-import { owed } from "./ledger.ts";
+import type { Holder } from "./holder.ts";
+import { type Ledger, owed } from "./ledger.ts";
 import { type Statement, serverNamePrefix } from "./statements.ts";
 
 const sharedName = new RegExp(`${serverNamePrefix}\\d+`, "g");
@@ -32,6 +33,9 @@ export function handleError(connection: Connection, bytes: Buffer, start: number
   }
   answers.fails();
   ledger.copyInEnds();
+  if (ledger.completed()?.kind === "commit") {
+    connection.state.completed({ kind: "commit" }); // A COMMIT that fails ends its block, and chains no other.
+  }
   if (head === owed.execute || head === owed.bind) {
     connection.ran("failed");
   }
@@ -134,7 +138,6 @@ export function skipToSync(connection: Connection, isHidden = false): void {
   }
   const sync = ledger.find(owed.sync);
   const skipped = sync < 0 ? ledger.length : sync;
-  let unnamed: { readonly was: Statement | undefined } | undefined;
   for (let index = skipped - 1; index >= 0; index--) {
     const kind = ledger.kind(index);
     const statement = ledger.statement(index);
@@ -149,20 +152,8 @@ export function skipToSync(connection: Connection, isHidden = false): void {
     } else if (kind === owed.nameHidden) {
       holder?.notNamed();
     }
-    const name = ledger.name(index);
-    if (name === undefined || kind === owed.bind || kind === owed.describe) {
-      continue;
-    }
-    // A Parse that failed has dropped the unnamed statement all the same.
-    if (name === "") {
-      unnamed = { was: index === 0 ? undefined : ledger.previous(index) };
-    } else {
-      holder?.undo(name, ledger.previous(index));
-    }
   }
-  if (unnamed !== undefined && !ledger.restoreUnnamed(skipped, unnamed.was)) {
-    holder?.undo("", unnamed.was);
-  }
+  undoNames(ledger, skipped, holder);
   for (let index = 0; index < skipped; index++) {
     if (ledger.head === owed.failing) {
       answers.failureOver();
@@ -175,4 +166,25 @@ export function skipToSync(connection: Connection, isHidden = false): void {
   }
   answers.skip();
   connection.skips();
+}
+
+/** The first `count` entries have come to nothing, so the client's names mean again what they meant before. */
+export function undoNames(ledger: Ledger, count: number, holder: Holder | undefined): void {
+  let unnamed: { readonly was: Statement | undefined } | undefined;
+  for (let index = count - 1; index >= 0; index--) {
+    const kind = ledger.kind(index);
+    const name = ledger.name(index);
+    if (name === undefined || kind === owed.bind || kind === owed.describe) {
+      continue;
+    }
+    // A Parse that failed has dropped the unnamed statement all the same.
+    if (name === "") {
+      unnamed = { was: index === 0 ? undefined : ledger.previous(index) };
+    } else {
+      holder?.undo(name, ledger.previous(index));
+    }
+  }
+  if (unnamed !== undefined && !ledger.restoreUnnamed(count, unnamed.was)) {
+    holder?.undo("", unnamed.was);
+  }
 }

@@ -236,11 +236,12 @@ export function handleNotification(
 }
 
 /** The message in [start, end) says that a statement has been executed. */
-function takeEffect({ ledger, holder }: Connection, bytes: Buffer, start: number, end: number): void {
+function takeEffect({ ledger, holder, state }: Connection, bytes: Buffer, start: number, end: number): void {
   const effect = ledger.completed();
   if (effect === undefined || effect.kind === "none") {
     return;
   }
+  state.completed(effect);
   const tag = bytes[start] === be.commandComplete ? bytes.latin1Slice(start + 5, end - 1) : "";
   // Without a row, an earlier Execute of this portal has had the effect.
   if (tag !== "SELECT 0") {

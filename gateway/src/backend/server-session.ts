@@ -1,6 +1,7 @@
 /** What is known of the session that a connection has on its server. */
 
 import { txIdle } from "@quorate/wire/codec.ts";
+import { type Effect, leavesBlockOpen } from "../facts/statement-facts.ts";
 import {
   type Change,
   changeSettings,
@@ -13,6 +14,7 @@ import type { Voucher } from "./voucher.ts";
 
 export class ServerSession {
   #status: number = txIdle;
+  #isInBlock = false;
   #settings: Settings = noSettings;
   #reported: Reported = nothingReported;
   #settingsChanged = false;
@@ -28,6 +30,16 @@ export class ServerSession {
 
   is(status: number): void {
     this.#status = status;
+    this.#isInBlock = status !== txIdle;
+  }
+
+  /** As `status` says, but it also counts the statements that have ended since then. */
+  get isInBlock(): boolean {
+    return this.#isInBlock;
+  }
+
+  completed(effect: Effect): void {
+    this.#isInBlock = leavesBlockOpen(this.#isInBlock, effect);
   }
 
   get settings(): Settings {

@@ -68,8 +68,12 @@ export function analyse(statements: readonly Statement[], isSafeFunction: IsSafe
     changesDefaults: found.changesDefaults,
     signals: found.signals,
     showsProcesses: found.showsProcesses,
+    ...(statements.some(finishesPrepared) && { finishesPrepared: true }),
   };
 }
+
+const finishesPrepared = ({ stmt }: Statement): boolean =>
+  String((stmt?.["TransactionStmt"] as Tree | undefined)?.["kind"]).endsWith("_PREPARED");
 
 function readOnlyBegin(stmt: Tree | undefined): boolean {
   const node = stmt?.["TransactionStmt"] as Tree | undefined;
@@ -213,8 +217,9 @@ function transactionEffect(node: Tree): Effect {
   const chain = node["chain"] === true ? ({ chain: true } as const) : {};
   switch (node["kind"]) {
     case "TRANS_STMT_BEGIN":
-    case "TRANS_STMT_START":
       return { kind: "begin" };
+    case "TRANS_STMT_START":
+      return { kind: "begin", start: true };
     case "TRANS_STMT_COMMIT":
     case "TRANS_STMT_PREPARE":
       return { kind: "commit", ...chain };

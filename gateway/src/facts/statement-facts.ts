@@ -58,7 +58,8 @@ export type Effect =
   /** A session setting; `value` null means back to its default. */
   | { readonly kind: "set"; readonly name: string; readonly value: string | null }
   | { readonly kind: "reset-all" }
-  | { readonly kind: "begin" }
+  /** `start`: it is written START TRANSACTION, which is also its tag. */
+  | { readonly kind: "begin"; readonly start?: true }
   /** `chain`: the next transaction begins at once. */
   | { readonly kind: "commit" | "rollback"; readonly chain?: true }
   | { readonly kind: "savepoint"; readonly name: string }
@@ -69,6 +70,14 @@ export type Effect =
   | { readonly kind: "discard-sequences" };
 
 export const noEffect: Effect = { kind: "none" };
+
+/** Whether a transaction block is open after a statement that has succeeded. */
+export function leavesBlockOpen(wasOpen: boolean, effect: Effect): boolean {
+  if (effect.kind === "commit" || effect.kind === "rollback") {
+    return wasOpen && effect.chain === true;
+  }
+  return wasOpen || effect.kind === "begin";
+}
 
 export type StatementFacts = {
   /** Nothing but reading: a follower may answer it. */
@@ -93,6 +102,8 @@ export type StatementFacts = {
   readonly customNames?: readonly string[];
   /** The settings that name a tenant. Simple queries with other constants may share these facts, and must read their own. */
   readonly tenantSettings?: readonly Assignment[];
+  /** COMMIT PREPARED or ROLLBACK PREPARED. */
+  readonly finishesPrepared?: true;
   /** What sessions of a role or database begin with changes. */
   readonly changesDefaults: boolean;
   /** Calls pg_cancel_backend or pg_terminate_backend. */

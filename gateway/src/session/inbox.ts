@@ -41,10 +41,6 @@ export class Inbox {
     return this.#length >= this.#needs;
   }
 
-  get first(): number | undefined {
-    return this.#length > 0 ? this.#bytes[0] : undefined;
-  }
-
   /** Its buffer, with `length` used bytes. The caller must give it back. The inbox is empty then. */
   take(): Buffer {
     const bytes = this.#bytes;
@@ -56,19 +52,5 @@ export class Inbox {
     this.#bytes = nothing;
     this.#length = 0;
     this.#needs = 0;
-  }
-
-  /** Leaves the first message out; gives how many bytes of it are still to come. */
-  dropFirst(): number {
-    const total = this.#bytes.readUInt32BE(1) + 1;
-    const missing = total - this.#length;
-    this.#needs = 0;
-    if (missing > 0) {
-      this.#length = 0;
-      return missing;
-    }
-    this.#bytes.copyWithin(0, total, this.#length);
-    this.#length -= total;
-    return 0;
   }
 }

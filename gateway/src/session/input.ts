@@ -1,7 +1,6 @@
 /** What comes from a client: handled at once, or kept while it waits; it is read no further when too much is kept. */
 
 import { giveBuffer } from "@quorate/wire/buffer.ts";
-import { fe } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { MemoryEstimate } from "../backend/memory-estimate.ts";
 import { queueHighBytes } from "../transport/transport.ts";
@@ -137,17 +136,6 @@ export class Input {
       this.#session.branch.hadAllOf(server);
     }
     return stop;
-  }
-
-  /** Leaves out the first message that is kept if it brings a ReadyForQuery by itself. */
-  dropQuery(): boolean {
-    const { first } = this.#inbox;
-    if (first !== fe.query && first !== fe.functionCall) {
-      return false;
-    }
-    this.#left = this.#inbox.dropFirst();
-    this.#goesTo = undefined;
-    return true;
   }
 
   estimateMemory(estimate: MemoryEstimate): void {

@@ -31,6 +31,8 @@ export type Loss = {
   readonly unsynced: boolean;
   /** The nature of all that was in flight. */
   readonly worst: number;
+  /** A COMMIT PREPARED or a ROLLBACK PREPARED was in flight. */
+  readonly finishesPrepared?: boolean;
   /** Over the same request, with this one. */
   readonly serversLost: 1 | 2;
   /** What the unanswered requests have committed, if that is known. */
@@ -60,7 +62,7 @@ export type LossRow = {
   error?(reason: string, detail: string | undefined): WireError;
 };
 
-function rolledBack(reason: string): WireError {
+export function rolledBack(reason: string): WireError {
   const text = `the transaction was rolled back: the connection to its server was lost (${reason})`;
   return wireError("ERROR", "40001", text, {
     hint: "Nothing was committed. You can repeat the transaction.",
@@ -77,6 +79,13 @@ function outcomeUnknown(reason: string, detail: string | undefined): WireError {
 function answerLost(reason: string): WireError {
   const text = `a request in flight was committed, wholly or in part, but its answer was lost with the connection to the server (${reason})`;
   return wireError("ERROR", "08007", text, { hint: "Check what it has done before you repeat it." });
+}
+
+function stillPrepared(reason: string): WireError {
+  return wireError("ERROR", "08006", `the connection to the server was lost (${reason})`, {
+    detail: "The request has changed nothing, so a transaction that was prepared is still prepared.",
+    hint: "Repeat COMMIT PREPARED or ROLLBACK PREPARED, but not the transaction.",
+  });
 }
 
 function lostAgainUncommitted(reason: string): WireError {
@@ -146,6 +155,13 @@ export const lossRows: readonly LossRow[] = [
     fits: ({ worst, committed }) => worst === nature.commits && committed === undefined,
     remedy: "unknown",
     error: outcomeUnknown,
+  },
+  {
+    client: "in a `COMMIT PREPARED` or `ROLLBACK PREPARED` that has not taken effect",
+    gets: "`08006`: the transaction is still prepared, so repeat the command; the session continues",
+    fits: ({ finishesPrepared, committed }) => finishesPrepared === true && committed === "nothing",
+    remedy: "rolled back",
+    error: stillPrepared,
   },
   {
     client: "in a request that has committed nothing, and a second server is lost during it",

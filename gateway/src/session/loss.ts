@@ -1,21 +1,23 @@
 /** Carries out what a session gets whose server connection is lost. */
 
 import { readyForQuery } from "@quorate/wire/build.ts";
-import { txFailed, txIdle } from "@quorate/wire/codec.ts";
+import { txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import { secondLoss } from "../backend/losses.ts";
 import { namesOutsideEffect } from "../backend/outside-effects.ts";
 import type { Verdict } from "../backend/receipts.ts";
+import { undoNames } from "../backend/server-errors.ts";
 import { nature } from "../facts/nature.ts";
 import { terminated } from "./aim.ts";
 import type { Branch } from "./branch.ts";
-import { aborted, requestLost } from "./loss-errors.ts";
-import { type Loss, type LossRow, lossRowOf, type RequestState } from "./loss-rows.ts";
-import { lost, skipping } from "./phase.ts";
+import { type Loss, type LossRow, lossRowOf, type RequestState, rolledBack } from "./loss-rows.ts";
 import { losesServerBefore, noteLoss, repeat, repeatable, repeatIfItStops } from "./repeats.ts";
 import type { Session } from "./session.ts";
+import { failUnanswered } from "./unanswered.ts";
 import { checkOutsideFirst, textsOf } from "./writers.ts";
+
+const requestLost = wireError("ERROR", "08006", "the connection to the server was lost");
 
 const whatIsLeft = {
   nothing: "The request in flight has committed nothing.",
@@ -100,6 +102,7 @@ export function serverLost(
   }
   const loss = lossOf(branch, server, lastError !== undefined);
   const row = lossRowOf(loss);
+  undoNames(server.ledger, server.ledger.length, branch);
   // It was asked for a description, or what a request that waits to be repeated may have written.
   const wasAsked = row.remedy === "another server" || (session.request?.waiting !== undefined && !loss.tied);
   if (wasAsked && !server.reader && losesServerBefore(branch, server)) {
@@ -174,6 +177,7 @@ function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
     // A Sync that came while the server copied in was ignored: another has to come.
     unsynced: session.unsynced || server.ledger.copiesUnsynced,
     worst,
+    finishesPrepared: request?.finishesPrepared === true,
     serversLost: request?.isSecondServer(server.usage.connectedAtMs, server.endpoint.term) === true ? 2 : 1,
     committed: committed === "unknown" ? undefined : committed,
   };
@@ -187,47 +191,23 @@ const isInFlight = ({ requests, unsynced }: Loss, { ledger }: Connection): boole
 function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRow, reason: string): void {
   const { session } = branch;
   const { phase, request } = session;
-  const { unsynced, requests } = loss;
-  // As in PostgreSQL, a COMMIT that fails ends its transaction.
-  const hasEnded = loss.committed === "nothing" && server.ledger.mayDo("commit");
-  const begun = loss.transaction === "open" && !hasEnded;
   if (phase.kind === "restoring") {
     session.send(readyForQuery(phase.status));
+  }
+  const usual = row.error?.(reason, server.lastWords?.detail);
+  if (usual !== undefined) {
+    const mayHaveActed = server.verdict?.committed === "nothing" && server.verdict.mayActOutside;
+    const first = usual.code === "40001" && mayHaveActed ? { ...usual, hint: checkOutsideFirst } : usual;
+    const errors = {
+      first,
+      later: loss.committed === undefined ? requestLost : first,
+      rolledBack: rolledBack(reason),
+    };
+    session.setFailure(failUnanswered(session, server, errors, loss.unsynced));
   }
   branch.tellChanges();
   session.transactionOver();
   request?.synced(); // nothing of it follows
   session.requestOver(); // a request that waits to be repeated continues
-  const usual = row.error?.(reason, server.lastWords?.detail);
-  const mayHaveActed = server.verdict?.committed === "nothing" && server.verdict.mayActOutside;
-  const error = usual?.code === "40001" && mayHaveActed ? { ...usual, hint: checkOutsideFirst } : usual;
-  if (error !== undefined && !isInFlight(loss, server)) {
-    session.to(lost({ error, begun }));
-  } else if (error !== undefined) {
-    const failed = begun && row.remedy === "rolled back";
-    const left = failed ? { error: aborted, begun } : undefined;
-    if (unsynced) {
-      session.to(skipping(left));
-    } else if (left !== undefined) {
-      session.to(lost(left));
-    }
-    session.send(errorBytes(error));
-    const later = errorBytes(loss.committed === undefined ? requestLost : error);
-    endRequests(session, requests, later, failed ? txFailed : txIdle);
-    if (unsynced && requests > 0) {
-      session.send(later); // for the one whose Sync is still to come
-    }
-  }
   branch.goOn();
-}
-
-/** One ReadyForQuery for each request that is owed one. All but the first get `error` before it. */
-function endRequests(session: Session, owed: number, error: Buffer, status: number): void {
-  for (let each = 0; each < owed; each++) {
-    if (each > 0) {
-      session.send(error);
-    }
-    session.send(readyForQuery(status));
-  }
-  session.link.resume();
 }

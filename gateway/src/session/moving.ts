@@ -52,7 +52,7 @@ export function rests(session: Session): boolean {
   const { phase, branch, input, request, transaction } = session;
   const isHeld = phase.kind === "waiting" && branch.from.gate.paused;
   const mayRest = isHeld || phase.kind === "open" || phase.kind === "leaving";
-  if (!mayRest || !input.whole || session.unsynced || branch.own) {
+  if (!mayRest || !input.whole || session.unsynced || session.failure !== undefined || branch.own) {
     return false;
   }
   branch.yieldServer();

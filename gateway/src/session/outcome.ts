@@ -1,7 +1,7 @@
 /** What became of a message, and answers that several kinds of messages share. */
 
 import { message, readyForQuery } from "@quorate/wire/build.ts";
-import { fe, txFailed, txIdle } from "@quorate/wire/codec.ts";
+import { fe, txIdle } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
@@ -9,7 +9,6 @@ import { serverNamePrefix } from "../backend/statements.ts";
 import type { Session } from "./session.ts";
 
 export const readyIdle = readyForQuery(txIdle);
-export const readyFailed = readyForQuery(txFailed);
 
 /** What became of a message. */
 export const done = 0;
@@ -19,7 +18,9 @@ export const blocked = 1;
 export const incomplete = 2;
 /** The client is not spoken to any more. */
 export const ended = 3;
-export type Outcome = 0 | 1 | 2 | 3;
+/** The session has a failure now, which answers it. */
+export const refused = 4;
+export type Outcome = 0 | 1 | 2 | 3 | 4;
 
 /** As much of a message as is here; the rest follows to the same server. */
 export function sendBeginning(

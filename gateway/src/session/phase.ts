@@ -4,14 +4,6 @@
  */
 import type { WireError } from "@quorate/wire/errors.ts";
 
-/** A transaction that was lost with its server. */
-export type Lost = {
-  /** What the client's next request is answered with. */
-  readonly error: WireError;
-  /** It ends as the client's BEGIN wants it, with ROLLBACK; else with the next Sync. */
-  readonly begun: boolean;
-};
-
 /** Told once: without an error, or why no server can be had; `raw`: the server's own words. */
 export type Greeted = (error: WireError | undefined, raw: Buffer | undefined) => void;
 
@@ -39,10 +31,6 @@ export type Phase =
   | { readonly kind: "parting"; readonly keeps: true }
   /** It goes to another process, with what is kept. */
   | { readonly kind: "leaving"; readonly keeps: true }
-  /** An error was given without a server: they are ignored up to Sync. */
-  | { readonly kind: "skipping"; readonly keeps: false; readonly lost: Lost | undefined }
-  /** Only what ends the lost transaction is accepted. */
-  | { readonly kind: "lost"; readonly keeps: false; readonly lost: Lost }
   /** The client has left; its server connection may still have to be cleaned. */
   | { readonly kind: "gone"; readonly keeps: false };
 
@@ -57,19 +45,17 @@ export const leaving: Phase = { kind: "leaving", keeps: true };
 export const gone: Phase = { kind: "gone", keeps: false };
 export const greeting = (greeted: Greeted): Phase => ({ kind: "greeting", keeps: true, greeted });
 export const restoring = (status: number): Phase => ({ kind: "restoring", keeps: true, status });
-export const skipping = (lost?: Lost): Phase => ({ kind: "skipping", keeps: false, lost });
-export const lost = (what: Lost): Phase => ({ kind: "lost", keeps: false, lost: what });
 
 type Kind = Phase["kind"];
 
 /** How a server is lost, from any phase in which there is one. */
-const loss: readonly Kind[] = ["open", "waiting", "skipping", "lost"];
+const loss: readonly Kind[] = ["open", "waiting"];
 
 /** Where each phase may lead; every one may lead to "gone". */
 const edges: Readonly<Record<Kind, readonly Kind[]>> = {
   open: [...loss, "catching up", "draining", "preparing", "restoring", "looking", "parting", "leaving"],
   greeting: ["open"],
-  waiting: ["open", "waiting", "catching up", "skipping", "leaving"],
+  waiting: ["open", "waiting", "catching up", "leaving"],
   "catching up": ["open", "waiting"],
   draining: [...loss, "restoring"],
   preparing: loss,
@@ -77,8 +63,6 @@ const edges: Readonly<Record<Kind, readonly Kind[]>> = {
   looking: ["open"],
   leaving: ["open"],
   parting: [...loss, "restoring"],
-  skipping: ["open", "lost"],
-  lost: ["open", "lost", "skipping"],
   gone: [],
 };
 

@@ -2,7 +2,7 @@
 
 import { closeStatement, message } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle } from "@quorate/wire/codec.ts";
-import { wireError } from "@quorate/wire/errors.ts";
+import { type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { FrontendMessage } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
@@ -60,8 +60,7 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
   const isThere = !pinning.verbatim || pinning.notMade?.get(name) === previous;
   if (name !== "" && previous !== undefined && isThere && request.redo !== "sending") {
     tryParse(server, text.body); // PostgreSQL looks at the name last, so other errors come first
-    const shown = bytes.utf8Slice(parse.statementAt, parse.statementEnd);
-    return fail(session, server, wireError("ERROR", "42P05", `prepared statement "${shown}" already exists`));
+    return fail(session, server, nameTaken(bytes, parse));
   }
   const statement = new Statement(text, name === "" ? undefined : parseKeyOf(session));
   session.statements.set(name, statement);
@@ -87,6 +86,27 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
     describe(server, statement, keepsName ? name : undefined);
   }
   return done;
+}
+
+function nameTaken(bytes: Buffer, { statementAt, statementEnd }: FrontendMessage): WireError {
+  const name = bytes.utf8Slice(statementAt, statementEnd);
+  return wireError("ERROR", "42P05", `prepared statement "${name}" already exists`);
+}
+
+/** For COMMIT and ROLLBACK, in which a server could find no fault. Returns an error if the name is taken. */
+export function parseWithoutServer(
+  session: Session,
+  bytes: Buffer,
+  parse: FrontendMessage,
+): WireError | undefined {
+  const name = parse.statement(bytes);
+  if (name !== "" && session.statements.get(name) !== undefined) {
+    return nameTaken(bytes, parse);
+  }
+  const { statements, facts } = session.branch.pool.host;
+  const text = statements.intern(bytes, parse.rest, parse.next, facts);
+  session.statements.set(name, new Statement(text, name === "" ? undefined : parseKeyOf(session)));
+  return undefined;
 }
 
 const send = (server: Connection, bytes: Buffer): void => server.link.send(bytes, 0, bytes.length);

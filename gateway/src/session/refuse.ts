@@ -1,29 +1,26 @@
 /** Requests that get an error of our own in the place of an answer: to the client they have failed like any other. */
 
 import { syncBytes } from "@quorate/wire/build.ts";
-import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
-import type { StatementFacts } from "../facts/statement-facts.ts";
-import { blocked, done, fail, type Outcome, readyIdle } from "./outcome.ts";
-import { skipping } from "./phase.ts";
+import type { WireError } from "@quorate/wire/errors.ts";
+import { leavesBlockOpen, type StatementFacts } from "../facts/statement-facts.ts";
+import { blocked, done, fail, type Outcome, refused } from "./outcome.ts";
 import type { Session } from "./session.ts";
 
 /** Nothing of it reaches a server unless there is a transaction that has to fail. `whole`: it is a simple query. */
-export function refuse(session: Session, error: WireError, whole: boolean): Outcome {
+function refuse(session: Session, error: WireError, facts: StatementFacts, whole: boolean): Outcome {
   const server = session.branch.server && session.branch.need();
   if (session.phase.keeps) {
     return blocked; // what is in front of it is answered first
   }
   if (server === undefined) {
-    session.send(errorBytes(error));
-    if (whole) {
-      session.send(readyIdle);
-    } else {
-      session.to(skipping());
-    }
-    return done;
+    session.failRequest(error);
+    return refused;
   }
   if (server.skipping) {
     return done;
+  }
+  if (whole && facts.effects?.reduce(leavesBlockOpen, false) === true) {
+    server.internal("BEGIN", () => {}); // Otherwise the statements after this query would commit one by one.
   }
   fail(session, server, error);
   if (whole) {
@@ -46,5 +43,5 @@ export function refuseBanned(
 ): Outcome | undefined {
   const { host, account } = session.branch.pool;
   const error = facts.pure ? undefined : host.queries.bans.refusal(fingerprint ^ account.mark);
-  return error && refuse(session, error, whole);
+  return error && refuse(session, error, facts, whole);
 }

@@ -38,6 +38,7 @@ export class Request {
   #nature: number = nature.reads;
   /** The last one of these that it executes. */
   #border: "begin" | "rollback" | undefined;
+  #finishesPrepared = false;
   #lost: (FirstLoss & { readonly lastMs: number }) | undefined;
   #copy: RequestCopy | undefined;
   /** -1: it can't be made again. */
@@ -61,9 +62,13 @@ export class Request {
   }
 
   /** A text is sent to be executed. */
-  executes({ nature: found, effects }: StatementFacts): void {
+  executes(facts: StatementFacts): void {
+    const { nature: found, effects } = facts;
     if (found > this.#nature) {
       this.#nature = found;
+    }
+    if (found === nature.commits && facts.finishesPrepared === true) {
+      this.#finishesPrepared = true;
     }
     if (effects === null) {
       this.#works();
@@ -83,6 +88,11 @@ export class Request {
     if (this.#border === "rollback") {
       this.#nature = nature.commits;
     }
+  }
+
+  /** It has a COMMIT PREPARED or a ROLLBACK PREPARED, whose transaction outlasts a lost server. */
+  get finishesPrepared(): boolean {
+    return this.#finishesPrepared;
   }
 
   /** It leaves a transaction open: its COMMIT comes later. */

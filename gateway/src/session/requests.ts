@@ -25,13 +25,14 @@ import {
   malformed,
   type Outcome,
   readyIdle,
+  refused,
   sendBeginning,
 } from "./outcome.ts";
 import { draining, parting } from "./phase.ts";
 import { handleParse } from "./prepare.ts";
 import { refuseBanned } from "./refuse.ts";
 import type { Session } from "./session.ts";
-import { handleLost, handleSkipping } from "./without-server.ts";
+import { handleInFailure } from "./without-server.ts";
 
 /** Nobody is using it. A handler may wake another session, which then needs a reader of its own. */
 let spareReader: FrontendReader | undefined;
@@ -81,6 +82,9 @@ function handleAll(
     if (outcome === blocked) {
       return at;
     }
+    if (outcome === refused) {
+      continue;
+    }
     if (outcome === incomplete) {
       input.wants(type === fe.query ? neededOf(next - at) : next - at);
       return at;
@@ -99,21 +103,16 @@ function handleAll(
 
 export function handleMessage(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
   const { type, at, next, end } = message;
-  const { phase } = session;
+  const { failure } = session;
   if (type === callerMessage && isOfRest(session)) {
     return handleCaller(session, bytes, message);
   }
-  if (phase.kind === "skipping") {
-    return handleSkipping(session, phase.lost, type, next, end);
-  }
-  if (phase.kind === "lost") {
-    const outcome = handleLost(session, phase.lost, bytes, message);
-    if (outcome !== undefined) {
-      return outcome;
-    }
-  }
   if (!message.isReadable) {
     return handleUnreadable(session, message);
+  }
+  const outcome = failure && handleInFailure(session, failure, bytes, message);
+  if (outcome !== undefined) {
+    return outcome;
   }
   switch (type) {
     case fe.query:

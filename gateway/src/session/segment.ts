@@ -7,11 +7,7 @@ import type { Session } from "./session.ts";
 const ahead = new FrontendReader();
 
 /** Of what a Parse or a Bind is about. Undefined: it is unreadable, or names no statement. */
-export function factsOf(
-  session: Session,
-  bytes: Buffer,
-  message: FrontendMessage,
-): StatementFacts | undefined {
+function factsOf(session: Session, bytes: Buffer, message: FrontendMessage): StatementFacts | undefined {
   if (!message.isReadable) {
     return undefined;
   }
@@ -54,14 +50,4 @@ export function segmentReads(session: Session, bytes: Buffer, at: number, end: n
     }
   }
   return false;
-}
-
-/** Whether what was parsed or bound before `at` isn't only made for later: no Sync comes before its Execute. */
-export function isExecuted(bytes: Buffer, at: number, end: number): boolean {
-  for (let more = ahead.read(bytes, at, end); more; more = ahead.readNext(bytes)) {
-    if (ahead.type === fe.sync || ahead.type === fe.execute) {
-      return ahead.type === fe.execute;
-    }
-  }
-  return true;
 }

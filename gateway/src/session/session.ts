@@ -9,15 +9,16 @@ import { hasVanished } from "../transport/peer-watch.ts";
 import { deadLink, type Link, type LinkOwner } from "../transport/transport.ts";
 import { Activity } from "./activity.ts";
 import { Branch } from "./branch.ts";
+import { Failure } from "./failure.ts";
 import { Input } from "./input.ts";
-import { readyIdle } from "./outcome.ts";
-import { type Greeted, gone, greeting, type Phase, skipping, step } from "./phase.ts";
+import { type Greeted, gone, greeting, type Phase, step } from "./phase.ts";
 import { Request } from "./request.ts";
 import type { SessionHost } from "./session-host.ts";
 import { SessionSettings } from "./session-settings.ts";
 import { SessionStatements } from "./session-statements.ts";
 import type { SessionTrace } from "./session-trace.ts";
 import { Transaction } from "./transaction.ts";
+import { failCopy } from "./without-server.ts";
 
 export type SessionStart = {
   readonly host: SessionHost;
@@ -45,6 +46,7 @@ export class Session implements LinkOwner {
   #phase: Phase;
   #transaction: Transaction | undefined;
   #request: Request | undefined;
+  #failure: Failure | undefined;
 
   /** `greeted`: a server has said what it reports with these settings, or why it can't be had. */
   constructor(start: SessionStart, greeted: Greeted) {
@@ -131,15 +133,23 @@ export class Session implements LinkOwner {
     this.#request = this.#request?.end();
   }
 
-  /** Ends the first waiting request, or the one that would be repeated, with this error. */
+  /** While there is one, the gateway answers the client's messages itself. */
+  get failure(): Failure | undefined {
+    return this.#failure;
+  }
+
+  setFailure(failure: Failure | undefined): void {
+    this.#failure = failure;
+  }
+
+  /** Fails the request that would be repeated, or else the next one that is handled. No transaction is open before it. */
   failRequest(error: WireError): void {
-    this.send(errorBytes(error));
-    const waited = this.#request?.waiting !== undefined;
+    const copy = this.#request?.waiting;
     this.#request = undefined;
-    if (waited || this.input.dropQuery()) {
-      this.send(readyIdle);
-    } else {
-      this.to(skipping());
+    this.#transaction = undefined;
+    this.#failure = new Failure(this, error, false);
+    if (copy !== undefined) {
+      failCopy(this, this.#failure, copy);
     }
   }
 

@@ -1,129 +1,263 @@
-/** Messages of a client whose request has failed, or whose transaction is gone with its server. */
+/**
+ * Answers the messages of a session that has a `Failure`, as PostgreSQL does after an error. No server is needed for
+ * that, so a client can end its transaction while there is no leader.
+ */
 
-import { commandComplete } from "@quorate/wire/build.ts";
-import { fe } from "@quorate/wire/codec.ts";
-import { errorBytes } from "@quorate/wire/errors.ts";
-import type { FrontendMessage } from "@quorate/wire/frontend.ts";
-import type { Effect, StatementFacts } from "../facts/statement-facts.ts";
-import { aborted } from "./loss-errors.ts";
-import { done, ended, incomplete, type Outcome, readyFailed, readyIdle } from "./outcome.ts";
-import { type Lost, lost, open, skipping } from "./phase.ts";
-import { factsOf, isExecuted } from "./segment.ts";
+import {
+  closeCompleteBytes,
+  commandComplete,
+  parseCompleteBytes,
+  readyForQuery,
+  message as serverMessage,
+} from "@quorate/wire/build.ts";
+import { be, fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
+import { errorBytes, wireError } from "@quorate/wire/errors.ts";
+import { type FrontendMessage, FrontendReader, target } from "@quorate/wire/frontend.ts";
+import { longestAnalysed } from "../facts/facts.ts";
+import { type Effect, opaque, pins, type StatementFacts } from "../facts/statement-facts.ts";
+import { Failure } from "./failure.ts";
+import { done, ended, incomplete, type Outcome } from "./outcome.ts";
+import { parseWithoutServer } from "./prepare.ts";
 import type { Session } from "./session.ts";
 
-/** After an error of our own in the extended protocol: nothing counts until Sync. */
-export function handleSkipping(
-  session: Session,
-  before: Lost | undefined,
-  type: number,
-  next: number,
-  end: number,
-): Outcome {
-  if (type === fe.terminate) {
-    session.link.close();
-    return ended;
-  }
-  // A sharded session may end a request with a query, and then awaits ReadyForQuery.
-  if (type === fe.sync || (type === fe.query && session.link.whole !== undefined)) {
-    if (next > end) {
-      return incomplete;
-    }
-    session.to(before?.begun ? lost(before) : open);
-    session.send(before?.begun ? readyFailed : readyIdle);
-  }
-  return done;
-}
+const bindComplete = serverMessage(be.bindComplete);
+const noData = serverMessage(be.noData);
+const noParameters = serverMessage(be.parameterDescription, Buffer.alloc(2));
 
-/**
- * The transaction's server is gone. The session is like one with a failed transaction until the client ends it. But
- * the client doesn't know yet, and few programs look at the tag ROLLBACK, so its COMMIT fails. Undefined: the message
- * is handled as usual.
- */
-export function handleLost(
+/** The gateway doesn't know the isolation level and the access mode that the next transaction would inherit. */
+const cannotChain = wireError(
+  "FATAL",
+  "57P01",
+  "the transaction was rolled back, and no other can be chained to it",
+  {
+    detail: "The transaction had lost its server, or never had one.",
+    hint: "Connect again, and repeat the transaction.",
+  },
+);
+
+const endsBlock = (effect: Effect | undefined): effect is Extract<Effect, { kind: "commit" | "rollback" }> =>
+  effect?.kind === "commit" || effect?.kind === "rollback";
+
+/** A client that hasn't heard of the failure gets an error for its COMMIT, because few programs look at the tag. */
+const rollsBack = (failure: Failure, effect: Effect | undefined): boolean =>
+  failure.isInBlock && (effect?.kind === "rollback" || (effect?.kind === "commit" && failure.isAccepted));
+
+/** The message must be readable. Undefined: it is handled as usual. */
+export function handleInFailure(
   session: Session,
-  before: Lost,
+  failure: Failure,
   bytes: Buffer,
   message: FrontendMessage,
 ): Outcome | undefined {
-  const { type, at, next, end } = message;
-  if (next > end) {
-    return type === fe.copyData ? done : incomplete;
-  }
-  if (type === fe.query || type === fe.parse || type === fe.bind) {
+  const { type, at, next } = message;
+  if (!failure.skips && !message.isPartial && (type === fe.query || type === fe.parse || type === fe.bind)) {
     session.trace?.own?.reads(bytes, at, next);
   }
-  const told = before.error === aborted;
   switch (type) {
-    case fe.query: {
-      const facts = session.branch.pool.host.facts.of(bytes, message.rest, next - 1);
-      const ending = before.begun ? endingOf(facts) : undefined;
-      const alone = facts.effects?.length === 1 && ending?.chain === undefined;
-      if (ending?.kind === "rollback" && !alone) {
-        session.to(open);
-        return undefined;
-      }
-      if (alone && (ending?.kind === "rollback" || (ending?.kind === "commit" && told))) {
-        session.send(commandComplete("ROLLBACK"));
-      } else {
-        session.send(errorBytes(before.error));
-      }
-      requestEnds(session, before.begun && ending === undefined);
-      return done;
-    }
+    case fe.query:
+      return handleQuery(session, failure, bytes, message);
     case fe.functionCall:
-      session.send(errorBytes(before.error));
-      requestEnds(session, before.begun);
+      if (!failure.skips) {
+        session.send(errorBytes(failure.errorFor(undefined)));
+        endRequest(session, failure);
+      }
       return done;
     case fe.sync:
-      if (before.begun) {
-        session.send(readyFailed);
-      } else {
-        session.send(errorBytes(before.error)); // it would have been the commit
-        requestEnds(session, false);
+      if (!failure.isInBlock && !failure.isKnown) {
+        session.send(errorBytes(failure.errorFor(undefined))); // it would have been the commit
       }
+      endRequest(session, failure);
       return done;
-    case fe.terminate:
-      session.link.close();
-      return ended;
-    case fe.close:
-      return undefined; // answered without a server
     case fe.parse:
-    case fe.bind: {
-      const ending = before.begun ? endingOf(factsOf(session, bytes, message)) : undefined;
-      if (ending === undefined || !(told || isExecuted(bytes, next, end))) {
-        break;
-      }
-      if (ending.kind === "rollback") {
-        session.to(open);
-        return undefined; // a server warns that there is no transaction
-      }
-      session.send(errorBytes(before.error));
-      session.to(skipping());
-      return done;
-    }
+    case fe.bind:
+    case fe.describe:
+    case fe.execute:
+    case fe.close:
+      return handleExtended(session, failure, bytes, message);
     case fe.copyData:
     case fe.copyDone:
     case fe.copyFail:
     case fe.flush:
       return done;
     default:
-      break;
+      return undefined;
   }
-  session.send(errorBytes(before.error));
-  session.to(skipping({ error: aborted, begun: before.begun }));
+}
+
+/** Fails a request that has waited to be repeated. It is complete, and is owed one ReadyForQuery. */
+export function failCopy(session: Session, failure: Failure, copy: Buffer): void {
+  const message = new FrontendReader();
+  for (message.read(copy, 0, copy.length); message.isReadable; message.readNext(copy)) {
+    handleInFailure(session, failure, copy, message);
+  }
+  if (failure.skips) {
+    endRequest(session, failure);
+  }
+}
+
+export function statusIn(failure: Failure): number {
+  if (!failure.isInBlock) {
+    return txIdle;
+  }
+  return failure.isKnown ? txFailed : txOpen;
+}
+
+function endRequest(session: Session, failure: Failure): void {
+  failure.synced();
+  session.setFailure(failure.isInBlock ? failure : undefined);
+  session.send(readyForQuery(statusIn(failure)));
+}
+
+/**
+ * The tag of a simple query that only begins a block. Such a query succeeds, and the next statement gets the error:
+ * PostgreSQL never fails a BEGIN, so drivers don't roll back after one, and would return a failed session to their pool.
+ */
+export function tagOfLoneBegin({ link }: Session, facts: StatementFacts | undefined): string | undefined {
+  const [effect, other] = facts?.effects ?? [];
+  if (effect?.kind !== "begin" || other !== undefined || link.whole !== undefined) {
+    return undefined;
+  }
+  return effect.start === true ? "START TRANSACTION" : "BEGIN";
+}
+
+function handleQuery(
+  session: Session,
+  failure: Failure,
+  bytes: Buffer,
+  { rest, next, isPartial }: FrontendMessage,
+): Outcome | undefined {
+  if (isPartial && next - 1 - rest <= longestAnalysed) {
+    return incomplete;
+  }
+  const facts = isPartial ? opaque : session.branch.pool.host.facts.of(bytes, rest, next - 1);
+  const isUnread = (facts.pins & pins.opaque) !== 0 && facts.effects === null;
+  if (isUnread && !failure.isInBlock && (isPartial || /begin|start/i.test(bytes.latin1Slice(rest, next)))) {
+    session.fatal(failure.cause); // it may have begun a block
+    return ended;
+  }
+  if (failure.skips) {
+    failure.follow(facts.effects);
+    // A sharded session may end a request with a query, and then awaits ReadyForQuery.
+    if (session.link.whole !== undefined) {
+      endRequest(session, failure);
+    }
+    return done;
+  }
+  session.statements.set("", undefined);
+  const [first, second] = facts.effects ?? [];
+  const tag = failure.isInBlock ? undefined : tagOfLoneBegin(session, facts);
+  if (tag !== undefined) {
+    session.send(commandComplete(tag));
+    endRequest(session, new Failure(session, failure.cause, true));
+    return done;
+  }
+  if (failure.isInBlock && endsBlock(first) && first.chain === true) {
+    session.fatal(cannotChain);
+    return ended;
+  }
+  if (failure.isInBlock && first?.kind === "rollback" && second !== undefined) {
+    session.setFailure(undefined);
+    return undefined; // the rest needs a server, which warns that there is no transaction to roll back
+  }
+  const succeeds = second === undefined && rollsBack(failure, first);
+  session.send(succeeds ? commandComplete("ROLLBACK") : errorBytes(failure.errorFor(first)));
+  if (!failure.isInBlock || endsBlock(first)) {
+    failure.follow(facts.effects);
+  }
+  endRequest(session, failure);
   return done;
 }
 
-/** How a text ends the transaction with its first statement, if it does. */
-function endingOf(
-  facts: StatementFacts | undefined,
-): Extract<Effect, { kind: "commit" | "rollback" }> | undefined {
-  const first = facts?.effects?.[0];
-  return first?.kind === "commit" || first?.kind === "rollback" ? first : undefined;
+/** Returns what the statement of a Parse, Bind, Describe or Execute does, and notes the name that it gives. */
+function effectOf(
+  session: Session,
+  failure: Failure,
+  bytes: Buffer,
+  message: FrontendMessage,
+): Effect | undefined {
+  if (message.type === fe.parse) {
+    const { effects } = session.branch.pool.host.facts.of(bytes, message.rest, message.textEnd(bytes));
+    const effect = effects?.length === 1 ? effects[0] : undefined;
+    failure.noteStatement(message.statement(bytes), effect);
+    return effect;
+  }
+  if (message.type === fe.bind) {
+    const effect = failure.effectOfStatement(message.statement(bytes));
+    failure.notePortal(message.portal(bytes), effect);
+    return effect;
+  }
+  return message.type === fe.execute || message.target === target.portal
+    ? failure.effectOfPortal(message.portal(bytes))
+    : failure.effectOfStatement(message.statement(bytes));
 }
 
-/** `begun`: the client is still to end its transaction. */
-function requestEnds(session: Session, begun: boolean): void {
-  session.to(begun ? lost({ error: aborted, begun }) : open);
-  session.send(begun ? readyFailed : readyIdle);
+function handleExtended(
+  session: Session,
+  failure: Failure,
+  bytes: Buffer,
+  message: FrontendMessage,
+): Outcome {
+  const { type } = message;
+  const effect = effectOf(session, failure, bytes, message);
+  if (failure.hasTooManyNames) {
+    session.fatal(failure.cause);
+    return ended;
+  }
+  if (failure.skips) {
+    if (type === fe.execute && effect !== undefined) {
+      failure.follow([effect]);
+    }
+    return done;
+  }
+  if (type === fe.close) {
+    if (message.target === target.statement) {
+      session.statements.set(message.statement(bytes), undefined);
+    }
+    session.send(closeCompleteBytes);
+    return done;
+  }
+  if (failure.isInBlock && endsBlock(effect)) {
+    return handleEndOfBlock(session, failure, bytes, message, effect);
+  }
+  if (type === fe.parse && message.statement(bytes) === "") {
+    session.statements.set("", undefined);
+  }
+  session.send(errorBytes(failure.errorFor(effect)));
+  failure.skipToSync();
+  if (type === fe.execute && effect !== undefined) {
+    failure.follow([effect]);
+  }
+  return done;
+}
+
+function handleEndOfBlock(
+  session: Session,
+  failure: Failure,
+  bytes: Buffer,
+  message: FrontendMessage,
+  effect: Extract<Effect, { kind: "commit" | "rollback" }>,
+): Outcome {
+  if (message.type === fe.parse) {
+    const error = parseWithoutServer(session, bytes, message);
+    session.send(error === undefined ? parseCompleteBytes : errorBytes(error));
+    if (error !== undefined) {
+      failure.noteTold();
+      failure.skipToSync();
+    }
+  } else if (message.type === fe.bind) {
+    session.send(bindComplete);
+  } else if (message.type === fe.describe) {
+    session.send(message.target === target.statement ? Buffer.concat([noParameters, noData]) : noData);
+  } else if (effect.chain === true) {
+    session.fatal(cannotChain);
+    return ended;
+  } else if (rollsBack(failure, effect)) {
+    session.setFailure(undefined);
+    session.send(commandComplete("ROLLBACK"));
+  } else {
+    session.send(errorBytes(failure.errorFor(effect)));
+    failure.follow([effect]);
+    failure.skipToSync();
+  }
+  return done;
 }

@@ -342,36 +342,23 @@ finish_if_ended(TransactionId xid)
  * A Flight for each branch that is prepared in this database, of which nothing
  * else is known.  Its subtransactions are older than any snapshot's xmax if an
  * earlier leader has prepared it.
- *
- * It calls pg_prepared_xact() past the executor, which a quiesced server holds.
  */
 List *
 prepared_parts(void)
 {
-	LOCAL_FCINFO(call, 0);
-	FmgrInfo	function;
-	ReturnSetInfo set = {.type = T_ReturnSetInfo,.allowedModes = SFRM_ValuePerCall};
 	List	   *parts = NIL;
 
-	set.econtext = CreateStandaloneExprContext();
-	fmgr_info(F_PG_PREPARED_XACT, &function);
-	InitFunctionCallInfoData(*call, &function, 0, InvalidOid, NULL, (Node *) &set);
-	for (Datum row = FunctionCallInvoke(call); set.isDone != ExprEndResult; row = FunctionCallInvoke(call))
+	foreach_ptr(PreparedTransaction, prepared, quorate_prepared_transactions())
 	{
-		HeapTupleHeader columns = DatumGetHeapTupleHeader(row);
-		bool		isnull;
-		TransactionId xid = DatumGetTransactionId(GetAttributeByNum(columns, 1, &isnull));
-		char	   *gid = TextDatumGetCString(GetAttributeByNum(columns, 2, &isnull));
 		Flight	   *part;
 
-		if (DatumGetObjectId(GetAttributeByNum(columns, 5, &isnull)) != MyDatabaseId || !is_branch_name(gid))
+		if (prepared->database != MyDatabaseId || !is_branch_name(prepared->gid))
 			continue;
 		part = palloc0_object(Flight);
-		part->stamp = (Stamp) {xid, xid, 0, UNKNOWN_STAMP,.kind = FLIGHT_PREPARED,.is_serializable = shard_has_serializable_rules()};
-		strlcpy(part->gid, gid, GIDSIZE);
+		part->stamp = (Stamp) {prepared->xid, prepared->xid, 0, UNKNOWN_STAMP,.kind = FLIGHT_PREPARED,.is_serializable = shard_has_serializable_rules()};
+		strlcpy(part->gid, prepared->gid, GIDSIZE);
 		parts = lappend(parts, part);
 	}
-	FreeExprContext(set.econtext, true);
 	return parts;
 }
 

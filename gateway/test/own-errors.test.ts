@@ -1,0 +1,185 @@
+// needs: postgres
+/** After an error of the gateway's own, a session is in a state in which PostgreSQL could have left it. */
+import { poll } from "@quorate/common";
+import { startPostgres } from "@quorate/lab/servers/plain.ts";
+import t, { type Test } from "tap";
+import type { RawClient, Received } from "./lib/raw-client.ts";
+import { extended, readable, type Scene, scene, told, unsynced, wire } from "./lib/scene.ts";
+
+const postgres = await startPostgres();
+t.teardown(() => postgres.stop());
+await postgres.sql("create table legs (n int)");
+const { query, parse, bind, execute, sync, flush } = wire;
+const insert = "insert into legs values (1)";
+const takeRows = async () =>
+  Number(await postgres.sql("with gone as (delete from legs returning 1) select count(*) from gone"));
+
+/** Tags, the codes of errors, and the status of each ReadyForQuery. */
+const outline = (received: readonly Received[]): string =>
+  received
+    .filter(({ type }) => "CEZ".includes(type))
+    .map((each) => (each.type === "E" ? told([each]).slice(1) : each.body.toString().replace("\0", "")))
+    .join(" ");
+
+async function ask(client: RawClient, ...messages: Buffer[]): Promise<string> {
+  client.send(...messages);
+  return outline(await client.until(1));
+}
+
+/** The server gets none of the messages, and its connection ends when the gateway has sent `text`. */
+async function loseWith({ proxy }: Scene, client: RawClient, text: string, ...messages: Buffer[]) {
+  const before = proxy.passages.map((each) => each.sent.length);
+  for (const each of proxy.passages) {
+    each.stall();
+  }
+  client.send(...messages);
+  const isSent = () => proxy.passages.some((each, index) => each.sent.includes(text, before[index]));
+  await poll(isSent, { what: text, timeoutMs: 60_000 });
+  for (const each of proxy.passages) {
+    each.lose();
+  }
+}
+
+async function loseIdle({ proxy, gateway }: Scene) {
+  for (const each of proxy.passages) {
+    each.lose();
+  }
+  const isLost = () =>
+    [...gateway.worker.clients.values()].every(({ branch }) => branch.server === undefined);
+  await poll(isLost, { what: "the loss", timeoutMs: 60_000 });
+}
+
+async function connected(t: Test, overrides = {}) {
+  const setting = await scene(t, postgres, overrides);
+  const client = await setting.login();
+  await client.query("select");
+  return { setting, client };
+}
+
+t.test("a transaction whose beginning finds no connection stores nothing", async (t) => {
+  const { setting, client } = await connected(t, { pool: { size: 1 } });
+  const hog = await setting.login();
+  await ask(client, parse("b", "begin"), sync());
+  const [pool] = setting.gateway.worker.pools.values();
+  const beginnings: [Buffer[], string, string][] = [
+    [[query("begin")], "BEGIN T", "57P03"],
+    [[query("start transaction isolation level serializable")], "START TRANSACTION T", "57P03"],
+    [[query(`begin; ${insert}`)], "57P03 E", "25P02"],
+    [[query(`${insert}; commit; begin`)], "57P03 E", "25P02"],
+    [[extended("begin")], "57P03 E", "25P02"],
+    [[unsynced("begin"), extended(insert)], "57P03 E", "25P02"],
+    [[unsynced("select"), parse("x", "begin"), bind("p", "x"), execute("p"), sync()], "57P03 E", "25P02"],
+    [[bind("", "b"), execute(""), sync()], "57P03 E", "25P02"],
+  ];
+  const refused = async (messages: Buffer[]) => {
+    await hog.query("begin");
+    pool?.limit({ ...pool.limits, waitMs: 20 });
+    const answer = await ask(client, ...messages);
+    pool?.limit({ ...pool.limits, waitMs: 60_000 });
+    await hog.query("commit");
+    return answer;
+  };
+  for (const [messages, first, next] of beginnings) {
+    const answers = [await refused(messages), await ask(client, query(insert))];
+    answers.push(await ask(client, extended(insert)), await ask(client, extended("commit")));
+    t.same([answers, await takeRows()], [[first, `${next} E`, "25P02 E", "ROLLBACK I"], 0]);
+  }
+  for (const whole of [[query(insert)], [unsynced("begin"), unsynced(insert), extended("commit")]]) {
+    const answers = [await refused(whole), await ask(client, query(insert))];
+    t.same([answers, await takeRows()], [["57P03 I", "INSERT 0 1 I"], 1], "control: no block is left open");
+  }
+  const unread = query(`begin; ${insert}; /* ${"x".repeat(5 << 20)} */`);
+  t.same(
+    [await refused([unread]), client.closed],
+    ["57P03", true],
+    "a text that can't be read ends the session",
+  );
+});
+
+t.test("a BEGIN that is lost with its server still fails the rest of its transaction", async (t) => {
+  const { setting, client } = await connected(t);
+  await loseWith(setting, client, "legs", query("begin"), query(insert), extended(insert), query("commit"));
+  t.same([outline(await client.until(4)), await takeRows()], ["BEGIN T 08007 E 08006 E 08006 I", 0]);
+
+  await client.query("begin");
+  await loseWith(setting, client, "legs", query(`commit; begin; ${insert}`));
+  t.same([outline(await client.until(1)), await ask(client, query(insert))], ["08007 E", "25P02 E"]);
+  await client.query("rollback");
+
+  client.send(unsynced("begin"), flush());
+  await client.find("C");
+  await loseIdle(setting);
+  t.same([await ask(client, extended(insert)), await ask(client, query(insert))], ["40001 E", "25P02 E"]);
+  await client.query("rollback");
+
+  await client.query("select");
+  await loseWith(setting, client, "begin", parse("", "begin"), flush());
+  await client.find("E");
+  t.equal(await ask(client, bind("", ""), execute(""), sync()), "E", "its Execute comes after the error");
+  t.same([await ask(client, query(insert)), await takeRows()], ["25P02 E", 0]);
+});
+
+t.test("a ROLLBACK that is lost with its server has ended the transaction", async (t) => {
+  const { setting, client } = await connected(t);
+  await client.query("begin");
+  await loseWith(setting, client, "rollback", query("rollback"));
+  t.equal(outline(await client.until(1)), "ROLLBACK I");
+});
+
+t.test("no transaction is chained to a lost one", async (t) => {
+  for (const message of [query("rollback and chain"), extended("commit and chain")]) {
+    const { setting, client } = await connected(t);
+    await client.query("begin");
+    await loseIdle(setting);
+    t.same([await ask(client, message, query(insert)), await takeRows()], ["57P01", 0]);
+  }
+});
+
+t.test("a Parse or a Close that was never answered leaves no trace", async (t) => {
+  const { setting, client } = await connected(t);
+  const run = (name: string) => [bind("", name), execute(""), sync()];
+  await ask(client, parse("old", "select 1"), sync());
+  await client.query("begin");
+  await loseWith(setting, client, "legs", wire.closeStatement("old"), parse("new", insert), ...run("new"));
+  t.equal(outline(await client.until(1)), "40001 E");
+  await client.query("rollback");
+  t.equal(await ask(client, ...run("new")), "26000 I");
+  t.equal(await ask(client, parse("new", insert), ...run("new")), "INSERT 0 1 I");
+  t.equal(await ask(client, ...run("old")), "SELECT 1 I");
+  await takeRows();
+
+  await loseWith(setting, client, "S", ...run("old").slice(0, 2), wire.closeStatement("old"), sync());
+  t.equal(outline(await client.until(1)), "SELECT 1 I", "a repeated request finds what it closes later");
+});
+
+t.test("a rollback to a savepoint of a lost transaction gets the error that can be retried", async (t) => {
+  const { setting, client } = await connected(t);
+  for (const send of [query, extended]) {
+    for (const work of ["select", "select 1 / 0"]) {
+      await client.query(`begin; savepoint a; ${work}`);
+      await loseIdle(setting);
+      const answers = [];
+      for (const text of [insert, insert, "rollback to a", "release a", "commit"]) {
+        answers.push(await ask(client, send(text)));
+      }
+      const first = work === "select" ? "40001 E" : "25P02 E";
+      t.same(answers, [first, "25P02 E", "40001 E", "40001 E", "40001 I"]);
+    }
+  }
+});
+
+t.test("a huge error or notice is shortened, and the session goes on", async (t) => {
+  const { client } = await connected(t);
+  await client.query("begin; savepoint a");
+  for (const send of [query, extended]) {
+    client.send(send("select repeat('é', 9 << 20)::int"));
+    const answer = await client.until(1);
+    t.equal(outline(answer), "22P02 E");
+    const text = readable(answer).find((line) => line.startsWith("E")) ?? "";
+    t.ok(text.length < 1 << 20 && text.endsWith("éé..."), "it ends with a whole character");
+    t.equal(await ask(client, query("rollback to a")), "ROLLBACK T");
+  }
+  const notice = "do $$ begin raise notice 'n' using detail = repeat('x', 17 << 20), hint = 'last'; end $$";
+  const answer = await client.query(notice);
+  t.same([told(answer), readable(answer)[0]?.includes("xx...|Hlast")], ["N C Z", true]);
+});
