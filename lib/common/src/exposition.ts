@@ -1,4 +1,8 @@
-/** The two formats of /metrics. Only OpenMetrics has exemplars. Pure. */
+/**
+ * The two formats of /metrics. Only OpenMetrics has exemplars. Pure.
+ *
+ * prom-client can't do this, because a gateway's metrics arrive from its threads and its process as finished text.
+ */
 export function exposition(text: string, accept: string): { type: string; body: string } {
   // Without traces nothing changes for scrapers.
   if (
@@ -10,8 +14,13 @@ export function exposition(text: string, accept: string): { type: string; body: 
       body: text.replace(/ # \{trace_id="\w+"\} \S+ \S+$/gm, ""),
     };
   }
+  // The name of a counter's family lacks "_total". A gauge keeps its whole name.
+  const families = text.replace(
+    /^# HELP (\w+)_total (.*)\n# TYPE \w+ counter$/gm,
+    "# HELP $1 $2\n# TYPE $1 counter",
+  );
   return {
     type: "application/openmetrics-text; version=1.0.0; charset=utf-8",
-    body: `${text.replace(/^(# (?:HELP|TYPE) \w+)_total /gm, "$1 ").replace(/^\n/gm, "")}# EOF\n`,
+    body: `${families.replace(/^\n/gm, "")}# EOF\n`,
   };
 }
