@@ -21,9 +21,9 @@ List *
 quorate_prepared_transactions(void)
 {
 	LOCAL_FCINFO(call, 0);
-	FmgrInfo	function;
+	FmgrInfo function;
 	ReturnSetInfo set = {.type = T_ReturnSetInfo, .allowedModes = SFRM_ValuePerCall};
-	List	   *all = NIL;
+	List *all = NIL;
 
 	set.econtext = CreateStandaloneExprContext();
 	fmgr_info(F_PG_PREPARED_XACT, &function);
@@ -32,7 +32,7 @@ quorate_prepared_transactions(void)
 	{
 		HeapTupleHeader columns = DatumGetHeapTupleHeader(row);
 		PreparedTransaction *prepared = palloc_object(PreparedTransaction);
-		bool		isnull;
+		bool isnull;
 
 		prepared->xid = DatumGetTransactionId(GetAttributeByNum(columns, 1, &isnull));
 		prepared->gid = TextDatumGetCString(GetAttributeByNum(columns, 2, &isnull));
