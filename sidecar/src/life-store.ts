@@ -7,15 +7,7 @@
 
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
-import {
-  formats,
-  type PostgresOwner,
-  readStored,
-  removeDurable,
-  stamped,
-  writeCheckedJson,
-} from "@quorate/common";
-import { readRulesetFile } from "@quorate/config/node-formats.ts";
+import { formats, type PostgresOwner, readStored, stamped, writeCheckedJson } from "@quorate/common";
 import { lifeFile } from "@quorate/config/node-paths.ts";
 import { isIncarnation } from "@quorate/consensus";
 import { z } from "zod";
@@ -39,8 +31,6 @@ export type LifeStoreOptions = {
   readonly data: string;
   /** The name of the file that holds this node's promises: without that file the data has forgotten them. */
   readonly promises: string;
-  /** This is the file in which the first release kept the incarnation, outside the data directory. */
-  readonly former: string;
   /** Base backups read the file as this user. */
   readonly owner: PostgresOwner;
   readonly onError: (message: string) => unknown;
@@ -60,28 +50,16 @@ export class LifeStore {
    * must not count.
    */
   async load(): Promise<Life> {
-    const { data, former, onError } = this.#options;
-    const here = join(data, lifeFile);
+    const { data, onError } = this.#options;
     const read = await this.read(data);
-    const before = await readStored(formats.life, lifeSchema, former);
-    let life: Life;
     if (typeof read === "object") {
-      life = before.kind === "ok" && replaces(before.value, read, data) ? lifeOf(before.value) : read;
-    } else if (read === "absent") {
-      if (before.kind === "damaged") {
-        onError(`${former} can't be used: this node counts as a new one`);
-      }
-      life = before.kind === "ok" ? lifeOf(before.value) : newLife(before.kind === "absent");
-    } else {
-      onError(`${here} ${read}: this node counts as a new one`);
-      life = newLife(false);
+      return read;
     }
-    if (life !== read) {
-      await this.write(data, life);
+    if (read !== "absent") {
+      onError(`${join(data, lifeFile)} ${read}: this node counts as a new one`);
     }
-    if (before.kind !== "absent") {
-      await removeDurable(former);
-    }
+    const life = newLife(read === "absent");
+    await this.write(data, life);
     return life;
   }
 
@@ -133,12 +111,6 @@ export class LifeStore {
 
 const lifeOf = ({ incarnation, admitted }: Life): Life => ({ incarnation, admitted });
 
-/** The first release has run this data under a life of its own (going-back.ts), and the cluster has come to count that one. */
-function replaces(madeUp: Life, own: Life, data: string): boolean {
-  const isNamed = (): boolean => readRulesetFile(data).includes(`"incarnation":"${madeUp.incarnation}"`);
-  return own.admitted && madeUp.admitted && isNamed();
-}
-
-function newLife(admitted: boolean): Life {
+export function newLife(admitted: boolean): Life {
   return { incarnation: randomBytes(incarnationBytes).toString("base64url"), admitted };
 }

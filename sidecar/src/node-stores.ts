@@ -2,8 +2,8 @@
 
 import type { Stored } from "@quorate/consensus";
 import { dataExists } from "./data-directory.ts";
-import { droppedPromisesName } from "./going-back.ts";
 import { LifeStore } from "./life-store.ts";
+import { migrateNode } from "./migrate-node.ts";
 import { MemoryStore } from "./node-memory.ts";
 import type { SidecarNodeOptions } from "./node-options.ts";
 import { PromiseStore } from "./promise-store.ts";
@@ -21,19 +21,17 @@ export async function loadStores({
   owner,
   logger,
 }: SidecarNodeOptions): Promise<{ readonly stores: NodeStores; readonly stored: Stored }> {
+  await migrateNode({ config, paths, owner, logger });
   const hasData = dataExists(paths.data);
   const onError = (message: string): void => logger.warn(message);
   const promises = new PromiseStore(paths.promise);
-  const promise = await promises.load(hasData, (promised) =>
-    droppedPromisesName(paths, config.node.id, promised),
-  );
+  const promise = await promises.load(hasData);
   const lives = new LifeStore({
     node: config.node.id,
     data: paths.data,
     get promises() {
       return promises.name;
     },
-    former: paths.incarnation,
     owner,
     onError,
   });

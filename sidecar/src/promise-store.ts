@@ -8,10 +8,10 @@ import { ConfigError } from "@quorate/config/config-file.ts";
 import { coordinatorId, type Promised, term } from "@quorate/consensus";
 import { z } from "zod";
 
-const promiseSchema = z.object({
+export const promiseSchema = z.object({
   term: z.number().int().min(0).max(0xffffffff),
   coordinator: z.string().nullable(),
-  name: z.string().optional(),
+  name: z.string(),
 });
 
 export class PromiseStore {
@@ -34,21 +34,14 @@ export class PromiseStore {
   /**
    * Returns what was promised last. The file is made at the very first start, when the node has no data yet. So a
    * node that has data but lacks the file, or has a damaged one, has forgotten its promise and must not take part any
-   * more. For a file without a name, `droppedName` returns the name that it is known to have had.
+   * more.
    */
-  async load(
-    hasData: boolean,
-    droppedName?: (promised: Promised | null) => Promise<string | undefined>,
-  ): Promise<Promised | null> {
+  async load(hasData: boolean): Promise<Promised | null> {
     const read = await readStored(formats.promise, promiseSchema, this.#file);
     if (read.kind === "ok") {
-      const promised = toPromised(read.value);
       this.#loaded = read.value;
-      this.#name = read.value.name ?? (await droppedName?.(promised)) ?? newName();
-      if (read.value.name === undefined) {
-        await this.save(promised);
-      }
-      return promised;
+      this.#name = read.value.name;
+      return toPromised(read.value);
     }
     if (read.kind === "absent" && !hasData) {
       this.#name = newName();
@@ -88,7 +81,7 @@ export class PromiseStore {
   }
 }
 
-function newName(): string {
+export function newName(): string {
   return randomBytes(9).toString("base64url");
 }
 

@@ -32,6 +32,7 @@ import { EventLog } from "./event-log.ts";
 import { LeadershipReport } from "./leadership/leadership-report.ts";
 import type { LifeStore } from "./life-store.ts";
 import { AccessLineFiles } from "./logins/access-lines.ts";
+import { migrateNode } from "./migrate-node.ts";
 import { NodeDelays } from "./node-delays.ts";
 import type { MemoryStore } from "./node-memory.ts";
 import { configWithoutBundles, freshConfig, type SidecarNodeOptions } from "./node-options.ts";
@@ -414,6 +415,7 @@ export class SidecarNode {
    * by a volume that was mounted over a copy. It must not be taken for the incarnation that was there before.
    */
   async #configure(): Promise<void> {
+    await migrateNode(this.#options);
     const { incarnation } = await this.#lives.load();
     if (incarnation !== this.#runner.state.incarnation) {
       await this.takeLife();

@@ -16,7 +16,6 @@ export type NodePaths = {
   readonly adoption: string;
   readonly state: string;
   readonly promise: string;
-  readonly incarnation: string;
   readonly memory: string;
   /** The last addresses of the names of its peers. */
   readonly addresses: string;
@@ -77,7 +76,6 @@ export function nodePaths(root: string): NodePaths {
     adoption: join(root, "adoption"),
     state,
     promise: join(state, "promise.json"),
-    incarnation: join(state, "incarnation.json"),
     memory: join(state, "node.json"),
     addresses: join(state, "addresses.json"),
     pages: join(state, "pages.json"),

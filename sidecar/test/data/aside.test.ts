@@ -10,12 +10,10 @@ import { LifeStore } from "../../src/life-store.ts";
 function node(t: Test) {
   const root = t.testdir({});
   const data = join(root, "data");
-  const former = join(root, "incarnation.json");
   const lives = new LifeStore({
     node: "n1",
     data,
     promises: "these",
-    former,
     owner: undefined,
     onError: () => undefined,
   });

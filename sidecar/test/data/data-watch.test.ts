@@ -22,7 +22,6 @@ function node(test: Test) {
     node: "n1",
     data: paths.data,
     promises: "these",
-    former: paths.incarnation,
     owner: undefined,
     onError: noop,
   });

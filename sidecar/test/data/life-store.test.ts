@@ -1,7 +1,6 @@
 /** Which life of a node its data is: it lies in the data, so that neither is ever there without the other. */
-import { existsSync, mkdirSync, renameSync, writeFileSync } from "node:fs";
+import { mkdirSync, renameSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { writeCheckedJson } from "@quorate/common";
 import { lifeFile } from "@quorate/config/node-paths.ts";
 import t, { type Test } from "tap";
 import { LifeStore } from "../../src/life-store.ts";
@@ -9,12 +8,11 @@ import { LifeStore } from "../../src/life-store.ts";
 function store(t: Test) {
   const root = t.testdir({ data: {} });
   const data = join(root, "data");
-  const former = join(root, "incarnation.json");
   const warnings: string[] = [];
   const onError = (message: string): unknown => warnings.push(message);
   const of = (node: string, promises = "these"): LifeStore =>
-    new LifeStore({ node, data, promises, former, owner: undefined, onError });
-  return { data, former, warnings, of, again: () => of("n1") };
+    new LifeStore({ node, data, promises, owner: undefined, onError });
+  return { data, warnings, of, again: () => of("n1") };
 }
 
 t.test("each life has its own name, a copy counts when it was admitted", async (t) => {
@@ -51,16 +49,6 @@ t.test("data that is older than incarnations counts; what nobody can read does n
   t.equal(unknown.admitted, false);
   t.not(unknown.incarnation, old.incarnation);
   t.equal(warnings.length, 1);
-});
-
-t.test("a life that was remembered beside the data moves into it", async (t) => {
-  const { data, former, again } = store(t);
-  const before = { incarnation: "Zy3-x_9k", admitted: false };
-  await writeCheckedJson(former, before);
-  t.same(await again().load(), before);
-  t.ok(existsSync(join(data, lifeFile)));
-  t.notOk(existsSync(former));
-  t.same(await again().load(), before);
 });
 
 t.test("another node's data, copied as it was, is no life of this node", async (t) => {

@@ -1,18 +1,19 @@
 /** A node's files as the released sidecars left them: ea0cdf8, then c1ecebb3, then ea0cdf8 again. */
-import { cpSync, existsSync, mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { createLogger, readJsonFile, writeCheckedJson } from "@quorate/common";
 import { lifeFile, type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
 import { term } from "@quorate/consensus";
 import t, { type Test } from "tap";
-import { isOwnPromises } from "../src/going-back.ts";
+import { isOwnPromises } from "../src/migrate-node.ts";
 import type { SidecarNodeOptions } from "../src/node-options.ts";
 import { loadStores } from "../src/node-stores.ts";
 
 const fixture = (name: string): string => join(import.meta.dirname, "fixtures", name);
+const formerOf = ({ state }: NodePaths): string => join(state, "incarnation.json");
 const dataIn = (file: string) => readJsonFile<{ data: Record<string, unknown> }>(file).data;
 const ownLife = {
-  incarnation: dataIn(nodePaths(fixture("ea0cdf8")).incarnation)["incarnation"],
+  incarnation: dataIn(formerOf(nodePaths(fixture("ea0cdf8"))))["incarnation"],
   admitted: true,
 };
 const logger = createLogger({ name: "sidecar", level: "error" });
@@ -42,16 +43,53 @@ for (const [release, promised] of [
       const { stored } = await load(paths);
       t.match(stored, { ...ownLife, promise: { term: promised }, following: { leader: "n2" } }, start);
     }
-    t.notOk(existsSync(paths.incarnation));
+    t.notOk(existsSync(formerOf(paths)));
   });
 }
+
+for (const release of ["ea0cdf8", "back-to-ea0cdf8"]) {
+  t.test(`${release}: a crash after each step of the migration changes nothing`, async (t) => {
+    const paths = nodeOf(t, release);
+    const { stored } = await load(paths);
+    const promise = readFileSync(paths.promise, "utf8");
+    const [before, life] = [nodePaths(fixture(release)), join(paths.data, lifeFile)];
+    cpSync(formerOf(before), formerOf(paths));
+    t.same((await load(paths)).stored, stored, "before the old file was removed");
+
+    cpSync(formerOf(before), formerOf(paths));
+    rmSync(life);
+    cpSync(before.data, paths.data, { recursive: true });
+    t.same((await load(paths)).stored, stored, "before the incarnation was written");
+    t.equal(readFileSync(paths.promise, "utf8"), promise);
+    t.equal(dataIn(life)["promises"], dataIn(paths.promise)["name"]);
+    t.notOk(existsSync(formerOf(paths)));
+  });
+}
+
+t.test(
+  "a copy of the first release that wasn't admitted stays so, also if its volume comes late",
+  async (t) => {
+    const paths = nodeOf(t, "ea0cdf8");
+    await change(formerOf(paths), { admitted: false });
+    renameSync(paths.data, `${paths.data}.away`);
+    t.equal((await load(paths)).stored.incarnation, undefined);
+    renameSync(`${paths.data}.away`, paths.data);
+    t.has((await load(paths)).stored, { ...ownLife, admitted: false });
+  },
+);
+
+t.test("data of the first release doesn't count if its incarnation is damaged", async (t) => {
+  const paths = nodeOf(t, "ea0cdf8");
+  writeFileSync(formerOf(paths), "{}");
+  t.equal((await load(paths)).stored.admitted, false);
+});
 
 const losses: Record<string, (paths: NodePaths) => unknown> = {
   "a new promise file": ({ promise }) => writeCheckedJson(promise, { term: 0, coordinator: null }),
   "a promise below the data's term": ({ promise }) => change(promise, { term: 1 }),
   "promises of another name": ({ promise }) => change(promise, { name: "other" }),
-  "no sign that the first release found this data": ({ incarnation }) => rmSync(incarnation),
-  "a copy that the first release began": ({ incarnation }) => change(incarnation, { admitted: false }),
+  "no sign that the first release found this data": (paths) => rmSync(formerOf(paths)),
+  "a copy that the first release began": (paths) => change(formerOf(paths), { admitted: false }),
   "another node's disk": ({ data }) => change(join(data, lifeFile), { node: "n2" }),
 };
 for (const [what, lose] of Object.entries(losses)) {
@@ -72,7 +110,7 @@ t.test("nor does it with a state directory that is younger than its life", async
 
 t.test("a life that the first release made up stays, if the cluster has come to count it", async (t) => {
   const paths = nodeOf(t, "back-to-ea0cdf8");
-  const { incarnation } = dataIn(paths.incarnation);
+  const { incarnation } = dataIn(formerOf(paths));
   mkdirSync(join(paths.data, "quorate"));
   writeFileSync(join(paths.data, "quorate/ruleset"), JSON.stringify({ cohort: [{ id: "n1", incarnation }] }));
   t.not(incarnation, ownLife.incarnation);
