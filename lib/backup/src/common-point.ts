@@ -291,6 +291,7 @@ async function tryPoint(options: PointOptions): Promise<Point> {
     segments: byShard(({ segment }) => segment),
     snapshots: byShard(({ shard }) => shard.snapshot),
     logs: byShard(({ log }) => log),
+    places: {},
     ...(switches !== "" && { switches }),
   };
 }

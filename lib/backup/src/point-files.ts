@@ -39,7 +39,7 @@ const filter = "--filter=[0-9A-F]{24}\\.shards-[-0-9a-f]+$";
  * first point, so a clock that is set back begins a new one. Pure.
  */
 export function withPoint(last: PointFile | undefined, point: Point, shard: string): PointFile {
-  const segment = point.segments?.[shard];
+  const segment = point.segments[shard];
   if (segment === undefined) {
     throw backupErrors.error("no_restore_point", `${point.name} is not a restore point of ${shard}`);
   }
@@ -103,8 +103,8 @@ const byTime = (a: Point, b: Point): number => Date.parse(a.at) - Date.parse(b.a
 /** By home's log, where both are in the same one. A point that a wrong clock has dated ahead must not stay the newest. */
 function byLog(a: Point, b: Point): number {
   const [home = ""] = Object.keys(a.backups);
-  const [one, other] = [a.segments?.[home], b.segments?.[home]];
-  const isOneLog = a.logs?.[home]?.identifier === b.logs?.[home]?.identifier;
+  const [one, other] = [a.segments[home], b.segments[home]];
+  const isOneLog = a.logs[home]?.identifier === b.logs[home]?.identifier;
   return one === undefined || other === undefined || one === other || !isOneLog
     ? byTime(a, b)
     : one < other
@@ -177,7 +177,7 @@ export async function findPoints(
 
 /** The timeline on which that shard has written the point. Undefined: release 0.1 has made it. */
 export function timelineAt({ segments }: Point, shard: string): number | undefined {
-  const segment = segments?.[shard];
+  const segment = segments[shard];
   return segment === undefined ? undefined : timelineOf(segment);
 }
 
@@ -205,7 +205,7 @@ export function lastBackupBefore<T extends ListedBackup>(
   shard: string,
   backups: readonly T[],
 ): T | undefined {
-  const lsn = point.lsns?.[shard];
+  const lsn = point.lsns[shard];
   return lsn === undefined
     ? undefined
     : backups.findLast((each) => mayServe(point, shard, each) && lsnOf(each.lsnStop) <= lsnOf(lsn));

@@ -18,7 +18,8 @@ function pointAt(minute: number): Point {
   const at = new Date(beginMs + minute * 60_000).toISOString();
   const name = `shards-${at.slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}-0000`;
   const segments = { s1: segmentName(1, BigInt(minute), defaultSegmentBytes) };
-  return { name, at, backups: { s1: at.slice(0, 10) }, decided: [], segments };
+  const unknown = { lsns: {}, snapshots: {}, logs: {}, places: {} };
+  return { name, at, backups: { s1: at.slice(0, 10) }, decided: [], segments, ...unknown };
 }
 
 /** By name: the first minute, and how many follow. */
@@ -116,7 +117,7 @@ t.test("a point outlives its backup only if a sound one ends before it", async (
   t.equal(labelWith(full, backup("diff", "0/20", true), later), "full");
   t.equal(labelWith(later), undefined);
   t.equal(
-    withKeptBackups({ ...point, lsns: undefined }, () => [full]),
+    withKeptBackups({ ...point, lsns: {} }, () => [full]),
     undefined,
     "of an earlier release",
   );

@@ -23,17 +23,17 @@ export const pointSchema = z.object({
   backups: byShard,
   /** Prepared transactions that were decided before it. A restore commits these, and rolls back all others. */
   decided: z.array(z.string()),
-  /** By shard: where it is in the log. The lists of earlier releases lack this, and the following fields. */
-  lsns: byShard.optional(),
+  /** By shard: where it is in the log. Release 0.1 wrote neither this nor the following fields, so they are empty then. */
+  lsns: byShard.default({}),
   /** By shard: the segment of WAL that has it. Its name begins with the timeline, which tells the point's history. */
-  segments: z.record(z.string(), z.string().regex(/^[0-9A-F]{24}$/)).optional(),
+  segments: z.record(z.string(), z.string().regex(/^[0-9A-F]{24}$/)).default({}),
   /** By shard: a snapshot from just before it. While that stays the same, nothing has been committed. */
-  snapshots: byShard.optional(),
-  logs: z.record(z.string(), logSchema).optional(),
+  snapshots: byShard.default({}),
+  logs: z.record(z.string(), logSchema).default({}),
   /** No moment is restored between two points that differ in it (lib/backup/src/upgrade-copies.ts). */
   switches: z.string().optional(),
   /** By shard: its `backup` section without secrets. So a secret from before `shard add` finds the new shard, too. */
-  places: z.record(z.string(), z.record(z.string(), z.unknown())).optional(),
+  places: z.record(z.string(), z.record(z.string(), z.unknown())).default({}),
 });
 
 /** The newest `count` points up to `untilMs` and the first `later` ones after it, or the one of that name. */

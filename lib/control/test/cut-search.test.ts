@@ -125,6 +125,9 @@ function pointAt(seconds: number, lsns: Record<string, string>, empty: readonly 
     at,
     decided: [],
     lsns,
+    segments: {},
+    snapshots: {},
+    places: {},
     backups: each(() => backup.label),
     logs: each((shard) => ({
       identifier: shard.slice(1),
@@ -234,7 +237,7 @@ test("the shards of a moment", async (t) => {
   t.equal(await shardsAt(-30, pointAt(0, two, ["s2"])), "s1 alone -30", "before the second one had rows");
   t.equal(await shardsAt(30, pointAt(0, { s1: "0/1" })), "s1 alone 30", "when all others have gone");
   t.same(said, []);
-  const { logs: _, ...released } = pointAt(0, two);
+  const released = { ...pointAt(0, two), logs: {} };
   for (const points of [
     [pointAt(0, two), pointAt(60, three)],
     [released, pointAt(60, two)],

@@ -1,6 +1,6 @@
 /** Postgres calls a segment archived that was damaged or dropped, so a listed point may lack its WAL. */
 import { defaultSegmentBytes, segmentName } from "@quorate/backup/wal-archive.ts";
-import type { Point } from "@quorate/config/restore-points.ts";
+import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
 import { testBackup } from "@quorate/lab/samples/backups.ts";
 import { test } from "tap";
 import { linesTo, reportByDefault } from "../src/report.ts";
@@ -11,13 +11,14 @@ const backup = testBackup();
 const segment = (number: number): string => segmentName(2, BigInt(number), defaultSegmentBytes);
 
 const points = [6, 8, 9].map(
-  (number): Point => ({
-    name: `in-${number}`,
-    at: `2026-11-15T02:0${number}:00Z`,
-    backups: { s1: backup.label, s2: backup.label },
-    segments: { s1: segment(number), s2: segment(number) },
-    decided: [],
-  }),
+  (number): Point =>
+    pointSchema.parse({
+      name: `in-${number}`,
+      at: `2026-11-15T02:0${number}:00Z`,
+      backups: { s1: backup.label, s2: backup.label },
+      segments: { s1: segment(number), s2: segment(number) },
+      decided: [],
+    }),
 );
 
 /** The backups begin in segment 5. */

@@ -31,7 +31,7 @@ export async function missingBefore(
   point: Point,
   { shard, pgbackrest, history, report }: ShardArchive,
 ): Promise<string | undefined> {
-  const last = point.segments?.[shard];
+  const last = point.segments[shard];
   if (last === undefined) {
     return undefined;
   }

@@ -48,12 +48,12 @@ export type SeenShard = {
 
 /** A new backup needs a point, too. Otherwise the last point of an idle cluster would expire with its backups. Pure. */
 const hasChanged = ({ snapshots, backups }: Point, { shard, snapshot, backup }: SeenShard): boolean =>
-  snapshot !== snapshots?.[shard] || backup > (backups[shard] ?? "");
+  snapshot !== snapshots[shard] || backup > (backups[shard] ?? "");
 
 /** The point has ended its own segment. So this is about the one after that. */
 function hasEndedSegment({ lsns }: Point, { shard, lsn }: SeenShard): boolean {
   const numberOf = (text: string): bigint => lsnOf(text) / BigInt(defaultSegmentBytes);
-  return numberOf(lsn) >= numberOf(lsns?.[shard] ?? lsn) + 2n;
+  return numberOf(lsn) >= numberOf(lsns[shard] ?? lsn) + 2n;
 }
 
 /**

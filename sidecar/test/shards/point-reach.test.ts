@@ -2,7 +2,7 @@
 import type { ArchiveListing } from "@quorate/backup/archive-listing.ts";
 import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { defaultSegmentBytes, segmentName } from "@quorate/backup/wal-archive.ts";
-import type { Point } from "@quorate/config/restore-points.ts";
+import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
 import t from "tap";
 import { missingBefore } from "../../src/shards/point-reach.ts";
 import {
@@ -20,14 +20,14 @@ const history = [
 ];
 const segment = (number: number): string =>
   segmentName(number < 256 ? 1 : 3, BigInt(number), defaultSegmentBytes);
-const point: Point = {
+const point: Point = pointSchema.parse({
   name: "shards-20260101-000000-0000",
   at: "2026-01-01T00:00:00.000Z",
   backups: { s1: "F", s2: "F" },
   decided: [],
   lsns: { s1: "1/2000100", s2: "1/2000100" },
   segments: { s1: segment(258), s2: segment(258) },
-};
+});
 
 type Archive = {
   readonly without?: number;

@@ -32,13 +32,13 @@ const maxRecords = 4_000_000;
 const progressMs = 3_000;
 
 function stretchOf(shard: string, { micros, before, after }: Between): Stretch {
-  const both = [before, after].flatMap((point) => point.logs?.[shard] ?? []);
+  const both = [before, after].flatMap((point) => point.logs[shard] ?? []);
   return {
     shard,
     timeline: timelineAt(after, shard),
     identifier: both[0]?.identifier ?? "",
-    from: lsnOf(before.lsns?.[shard] ?? ""),
-    to: lsnOf(after.lsns?.[shard] ?? ""),
+    from: lsnOf(before.lsns[shard] ?? ""),
+    to: lsnOf(after.lsns[shard] ?? ""),
     micros: onOwnClock(
       micros,
       both.map(({ aheadMs }) => aheadMs),

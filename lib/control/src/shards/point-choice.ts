@@ -80,14 +80,14 @@ async function newestWithWal(from: ShardBackups, points: readonly Point[]): Prom
   return undefined;
 }
 
-/** Undefined: an earlier release has made it. */
+/** Undefined: the point says nothing about the logs. */
 function shardsAt(point: Point): Record<string, ShardAtPoint> | undefined {
   const { logs, lsns } = point;
-  const shards = Object.entries(logs ?? {}).map(([name, log]) => [
+  const shards = Object.entries(logs).map(([name, log]) => [
     name,
-    { ...log, lsn: lsnOf(lsns?.[name] ?? ""), era: eraOf(timelineAt(point, name) ?? 0) },
+    { ...log, lsn: lsnOf(lsns[name] ?? ""), era: eraOf(timelineAt(point, name) ?? 0) },
   ]);
-  return logs && Object.fromEntries(shards);
+  return shards.length === 0 ? undefined : Object.fromEntries(shards);
 }
 
 /** The shards on which a recovery or a promotion lies between the two points. Pure. */
@@ -101,6 +101,11 @@ const momentAt = (micros: bigint): Omit<Point, "backups"> => ({
   name: nameOfMoment(micros),
   at: new Date(Number(micros / 1_000n)).toISOString(),
   decided: [],
+  lsns: {},
+  segments: {},
+  snapshots: {},
+  logs: {},
+  places: {},
 });
 
 /** A point lacks what is committed while it is written. So one that was begun after the moment is better. Pure. */
@@ -148,7 +153,7 @@ async function homeAlone(from: ShardBackups, nearest: Point, micros?: bigint): P
 /** A cluster that began with shards has numbered them all. */
 function mayHaveGrown({ backups, logs }: Point): boolean {
   const [home = "", ...others] = Object.keys(backups);
-  return !isNumbered(home) || others.every((shard) => logs?.[shard]?.isEmpty);
+  return !isNumbered(home) || others.every((shard) => logs[shard]?.isEmpty);
 }
 
 async function noGoal(from: ShardBackups, target: ReplayTarget, micros: bigint | undefined): Promise<Error> {

@@ -30,7 +30,7 @@ export const targetAt = (point: Point, shard: string): Extract<ReplayTarget, { k
 
 /** Whether the WAL from the point's backup to the point is there. Of a point of an earlier release only a replay tells. */
 export async function archiveReaches(pgbackrest: Pgbackrest, shard: string, point: Point): Promise<boolean> {
-  const segment = point.segments?.[shard];
+  const segment = point.segments[shard];
   if (segment === undefined) {
     return true;
   }

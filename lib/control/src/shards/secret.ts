@@ -69,7 +69,7 @@ export async function secretOfShards(home: Shard, former?: number): Promise<stri
 /** The point says where the backups are of a shard that was added after the secret had been printed. Pure. */
 export function originOfShard({ shards, ...home }: ShardsSecret, shard: string, point?: Point): Shared {
   const known = shard === home.cluster ? home : shards?.[shard];
-  const backup = point?.places?.[shard];
+  const backup = point?.places[shard];
   if (known === undefined && backup === undefined) {
     throw bad(`--from-backup: the file doesn't say where the backups of ${shard} are: use a newer one`);
   }

@@ -4,7 +4,7 @@ import path from "node:path";
 import { listBackups } from "@quorate/backup/archive-histories.ts";
 import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
-import { formats, parseCheckedJson, poll, stamped, takePidFile } from "@quorate/common";
+import { checkFormat, formats, parseCheckedJson, poll, stamped, takePidFile } from "@quorate/common";
 import { remoteRepository } from "@quorate/config/backup-config.ts";
 import { loadNodeConfig, readBackupCopy } from "@quorate/config/cluster-backup.ts";
 import { type ClusterRecord, clusterRecordSchema } from "@quorate/config/cluster-record.ts";
@@ -98,9 +98,20 @@ function workOf(source: BackupSource): BackupWork {
 
 const pointsFile = ({ dir }: LocalShard): string => path.join(paths.shards(dir), "restore-points.json");
 
-function requestedOf(home: LocalShard): Point[] {
+/** The points as their releases have written them. */
+function storedPoints(home: LocalShard): unknown[] {
   const file = pointsFile(home);
-  return existsSync(file) ? parseConfigFile(file, z.array(pointSchema), formats.restorePoints) : [];
+  const points = existsSync(file) ? parseConfigFile(file, z.array(z.unknown()), formats.restorePoints) : [];
+  for (const point of points) {
+    checkFormat(formats.restorePoints, point, file);
+  }
+  return points;
+}
+
+function requestedOf(home: LocalShard): Point[] {
+  return storedPoints(home).length === 0
+    ? []
+    : parseConfigFile(pointsFile(home), z.array(pointSchema), formats.restorePoints);
 }
 
 async function keepRequested(home: LocalShard, point: Point): Promise<void> {
@@ -112,7 +123,7 @@ async function keepRequested(home: LocalShard, point: Point): Promise<void> {
   try {
     writeJson(
       pointsFile(home),
-      [...requestedOf(home), stamped(formats.restorePoints, point)].slice(-maxRequested),
+      [...storedPoints(home), stamped(formats.restorePoints, point)].slice(-maxRequested),
     );
   } finally {
     release();
