@@ -79,7 +79,7 @@ for (const { words, command } of verbs) {
     } else {
       t.match(json?.description, /\bJSON\b/);
     }
-    t.match(documentation, new RegExp(`^- \\*\\*\`${words}(\`| [A-Z[])`, "m"), "docs/cli.md lists it");
+    t.match(documentation, new RegExp(`^ *- \\*\\*\`${words}(\`| [A-Z[])`, "m"), "docs/cli.md lists it");
     t.end();
   });
 }

@@ -15,9 +15,9 @@ export function exposition(text: string, accept: string): { type: string; body: 
     };
   }
   // The name of a counter's family lacks "_total". A gauge keeps its whole name.
-  const families = text.replace(
-    /^# HELP (\w+)_total (.*)\n# TYPE \w+ counter$/gm,
-    "# HELP $1 $2\n# TYPE $1 counter",
+  const counters = new Set(text.matchAll(/^# TYPE (\w+) counter$/gm).map(([, name]) => name));
+  const families = text.replace(/^# (?:HELP|TYPE) (\w+)/gm, (head, name) =>
+    counters.has(name) ? head.replace(/_total$/, "") : head,
   );
   return {
     type: "application/openmetrics-text; version=1.0.0; charset=utf-8",
