@@ -64,7 +64,7 @@ test("what is no moment, or could be several, is refused", async (t) => {
     ...zones.map((zone) => `2026-11-21 13:05 ${zone}`),
     // The clocks skip this hour.
     "2026-03-29 02:30 Europe/Berlin",
-    ...["2026-11-21-08", "2026-11-21 1305", "20261121T235960Z"],
+    ...["2026-11-21-08", "2026-11-21 1305", "2026-11-21 2026-01-01T00:00[Asia/Tokyo]", "20261121T235960Z"],
     ...["", "13:05", "ago", "1 month ago", "-2 hours ago", "9999999 weeks ago", "soon"],
   ];
   t.same(

@@ -19,7 +19,7 @@ function zoneOf(text: string): string | undefined {
   if (["z", "utc", "gmt"].includes(text)) {
     return "UTC";
   }
-  const isZone = text.includes("/") || /^[+-](\d|(0\d|1[0-5])(:?\d\d)?)$/.test(text);
+  const isZone = /^[a-z]+\/[\w/+-]+$/.test(text) || /^[+-](\d|(0\d|1[0-5])(:?\d\d)?)$/.test(text);
   return isZone ? text.replace(/^([+-])(\d)$/, "$10$2") : undefined;
 }
 
