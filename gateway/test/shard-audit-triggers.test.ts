@@ -1,11 +1,12 @@
 // needs: postgres
 /** What the triggers of audit tables and STABLE functions see of a write on other shards. One plain server is the oracle. */
+import { codeOf, poll } from "@quorate/common";
 import { test } from "tap";
-import { logged, note, trigger } from "./lib/logging-triggers.ts";
+import { dropLastTriggers, logged, note, trigger } from "./lib/logging-triggers.ts";
 import { startTriggerTwins } from "./lib/trigger-twins.ts";
 
 test("audit tables and STABLE functions", async (t) => {
-  const { same, sharded, undone, refused } = await startTriggerTwins(t);
+  const { same, sharded, undone, refused, client, onEach } = await startTriggerTwins(t);
 
   await t.test("the trigger of an audit table sees the row as its sender did, or is refused", async (t) => {
     const audits = [
@@ -37,6 +38,81 @@ test("audit tables and STABLE functions", async (t) => {
     await refused(t, audits, fromTable("v"), /0A000.*cannot use "orders" here/);
     await refused(t, changes("v"), fromTable("plan"), /0A000.*cannot use "orders" here/);
     await refused(t, changes("k"), fromTable("plan"), /0A000.*cannot use other shards' rows of "orders"/);
+  });
+
+  await t.test(
+    "a trigger waits at its insert or its LOCK, and then sees the other writer's row",
+    async (t) => {
+      const [first, second] = [await client(), await client()];
+      await first.query(`create table usage (k int primary key, n int); insert into usage values (0, 0);
+      create table seats (id serial, k int) partition by list (id);
+      create table all_seats partition of seats default`);
+      await first.query(`create unique index on all_seats (k);
+      create table visits (id serial primary key, k int);
+      ${trigger("after insert on visits for each row", "update usage set n = n + 1")}`);
+      const isWaiting = async (): Promise<boolean> =>
+        (await onEach("select count(*)::int from pg_locks where not granted")).some((count) => count !== 0);
+      const upsert = "insert into usage values (0, 1) on conflict (k) do update set n = usage.n + 1";
+      for (const [mutex, ...rows] of [
+        [upsert, "(2, 101)", "(2, 102)"],
+        [upsert, "(2, 101)", "(4, 102), (2, 103), (1, 104)"],
+        [upsert, "(4, 101), (2, 103)", "(1, 102)"],
+        ["insert into seats (k) values (0) on conflict do nothing", "(2, 101)", "(4, 102)"],
+        ["insert into visits (k) values (new.k)", "(2, 101)", "(4, 102)"],
+        ["lock table usage", "(2, 101)", "(4, 102)"],
+        ["lock table usage", "(4, 101), (2, 103)", "(2, 102), (1, 104)"],
+        ["lock table plans", "(2, 101)", "(4, 102)"],
+        ["lock table lines", "(1, 101)", "(4, 102)"],
+      ]) {
+        const check =
+          "if exists (select from orders where id = 101) and new.id = 102 then raise check_violation; end if";
+        await first.query(trigger("before insert on orders for each row", `${mutex}; ${check}`));
+        await first.query(`begin; insert into orders values ${rows[0]}`);
+        let outcome: string | undefined;
+        const late = second.query(`insert into orders values ${rows[1]}`).then(() => "done", codeOf);
+        void late.then((found) => (outcome = found));
+        await poll(async () => outcome !== undefined || (await isWaiting()), {
+          what: "the second writer",
+          timeoutMs: 60_000,
+        });
+        await first.query("commit");
+        t.equal(await late, "23514", `${mutex}: ${rows.join(" and ")}`);
+        await first.query(`${dropLastTriggers(1)}; delete from orders where id > 100`);
+      }
+      await first.query("drop table usage, seats, visits");
+    },
+  );
+
+  await t.test("an insert is a call if it takes a unique value or locks a parent", async (t) => {
+    for (const [columns, calls] of [
+      ["id int primary key", true],
+      ["id serial primary key", true],
+      ["id int, own bigserial, unique (id, own)", false],
+      ["id int, own int generated always as identity primary key", false],
+      ["id int, own uuid primary key default gen_random_uuid()", false],
+      ["id int references plans", true],
+      ["id int references orders", true],
+    ] as const) {
+      await same(t, [
+        `create table marks (${columns})`,
+        "begin",
+        trigger("after update on orders for each row", "insert into marks (id) values (new.id)"),
+      ]);
+      const lines = (await sharded("explain analyze update orders set v = 1 where k = 2 and id = 2")).join(
+        "\n",
+      );
+      t.equal(/Shard Calls/.test(lines), calls, columns);
+      t.notMatch(lines, /^E /m);
+      await same(t, ["rollback"]);
+      await same(t, [
+        "begin",
+        trigger("after update on orders for each row", "insert into marks (id) values (new.id)"),
+        "update orders set v = 1 where id in (1, 2, 3)",
+        "select id from marks order by id",
+        "rollback",
+        "drop table marks",
+      ]);
+    }
   });
 
   await t.test("a policy's function reads all shards while its statement writes several", async (t) => {
@@ -91,11 +167,12 @@ test("audit tables and STABLE functions", async (t) => {
     );
   });
 
-  await t.test("an audit row is a call only if its triggers could tell", async (t) => {
+  await t.test("an audit row is a call only if its triggers could tell, or could wait", async (t) => {
     const bodies = [
       ["new.seen := length(current_user || clock_timestamp()::text)", false],
       [note("new.id"), false],
-      ["if new.id < 0 then raise 'negative'; end if; update log set what = ''", false],
+      ["if new.id < 0 then raise 'negative'; end if; perform from log", false],
+      ["update log set what = ''", true],
       ["raise notice 'seen'", true],
       ["perform set_config('app.n', '1', true)", true],
       ["execute 'select'", true],

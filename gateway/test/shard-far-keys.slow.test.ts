@@ -425,7 +425,7 @@ test("far foreign keys", async (t) => {
     t.match(await errorsOf("select quorate.far_foreign_key('lines', 'other')"), /42704/);
     t.match(await errorsOf("select quorate.far_step('take', '1', '')"), /42501/);
     const returning = "returning (select code from projects where id = project)";
-    t.match(await errorsOf(`insert into tags values (1, 2), (1, 3) ${returning}`), /23503/);
+    t.match(await errorsOf(`insert into tags values (1, 2), (1, 3) ${returning}`), /0A000/);
     const direct = "set quorate_sharding.one_shard = on; delete from posts";
     const outcomes = await Promise.allSettled(
       servers.map((server) => server.connect("", "app").then((admin) => admin.query(direct))),

@@ -78,7 +78,7 @@ t.test("an upsert finds a row that has another parent", async (t) => {
     2,
   );
   const twice = upsert("(1, 1, 'twice'), (2, 2, 'between'), (1, 2, 'twice')");
-  t.match(await errorsOf(twice), /C21000|C23505/, "as on one server, it can't change a row twice");
+  t.match(await errorsOf(twice), /C21000|C0A000/, "as on one server, it can't change a row twice");
 });
 
 t.test("an upsert may name its constraint", async (t) => {

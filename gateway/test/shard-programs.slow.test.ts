@@ -97,10 +97,7 @@ test("programs with triggers, policies, cascades and changes of keys", async (t)
       const [found = [], wanted = []] = await Promise.all(
         [sharded, plain].map((ask) => run(ask, program, write, earlier.length === 0)),
       );
-      // An upsert can't update a row with another key.
-      const refusals = write.title.includes("do update")
-        ? /^E .*\bC(0A000|QR01[12]|23505)\b/
-        : /^E .*\bC(0A000|QR01[12])\b/;
+      const refusals = /^E .*\bC(0A000|QR01[12])\b/;
       const refusal = found.find((line) => refusals.test(line) && !wanted.includes(line));
       const differs = !isDeepStrictEqual(outcomeOf(found), outcomeOf(wanted));
       const errors = [...found, ...wanted].filter(isError);

@@ -277,7 +277,7 @@ t.test("an upsert whose key is a new id finds its row by a unique value", async 
     "commit",
     "select * from owners order by shop",
   ]);
-  t.match(await twins.errorsOf(upsert("(1, 'a')", "excluded.shop")), /C23505/, "the new id would be seen");
+  t.match(await twins.errorsOf(upsert("(1, 'a')", "excluded.shop")), /C0A000/, "the new id would be seen");
   await createSharded(t, "guests", "(shop uuid default gen_random_uuid(), mail text unique)");
   const again =
     "insert into guests (mail) values ('a') on conflict (mail) do update set mail = excluded.mail";

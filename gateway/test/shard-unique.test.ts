@@ -147,7 +147,9 @@ test("unique values on three shards", async (t) => {
         2,
       );
       const upsert = `insert into users (id, org) values (1, ${org}) on conflict (id) do update set email = 'c'`;
-      t.match(await errorsOf(upsert), /23505.*users_pkey/, "another tenant's row isn't updated");
+      t.match(await errorsOf(upsert), /0A000.*users_pkey/, "another tenant's row isn't updated");
+      const caught = `do $$ begin ${upsert}; exception when unique_violation or feature_not_supported then null; end $$`;
+      t.match(await errorsOf(caught), /0A000.*users_pkey/, "and no handler can hide that");
       t.match(await errorsOf(upsert), /has another shard key/);
       // These fail on one server, too, so they get no hint.
       const [first, other] = [`(8, ${org}, 'c')`, `(9, ${org}, 'c')`];

@@ -186,7 +186,7 @@ export const listed: readonly Listed[] = [
   {
     kind: "refusal",
     reason: "ON CONFLICT DO UPDATE of a row that has another key",
-    statements: { insert_conflict: "33280:23505 99d7d:23505", rowsecurity: "27d47:23505" },
+    statements: { insert_conflict: "33280 99d7d", rowsecurity: "27d47" },
   },
   {
     kind: "refusal",

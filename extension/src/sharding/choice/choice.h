@@ -37,7 +37,7 @@ extern void shard_forget_postponed_call(void);
 extern void shard_start_postponed_call(QueryDesc *query, uint64 count, void (*start) (QueryDesc *, int, uint64));
 
 /* delay.c */
-extern bool shard_insert_at_once(Oid table, StringInfo parcel, bool needs_count, uint64 *count);
+extern bool shard_insert_at_once(RTEPermissionInfo *target, StringInfo parcel, bool needs_count, uint64 *count);
 
 /* queries.c */
 extern bool shard_start_called(QueryDesc *query, int eflags, Query *source, bool is_optional, bool is_lazy);

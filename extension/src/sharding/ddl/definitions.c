@@ -665,12 +665,11 @@ reindexes_sharded_table(ReindexStmt *statement)
 	return tables != NIL && shard_rows_of(linitial_oid(tables)).kind == ROWS_SHARDED;
 }
 
-/* Code that runs for a key needs only its own shard's rows, so its LOCK stays here. */
 static bool
 concerns_other_shards(Node *node, const char *text)
 {
 	if (IsA(node, LockStmt))
-		return !shard_runs_for_key(true) && names_table_of_others(((LockStmt *) node)->relations);
+		return names_table_of_others(((LockStmt *) node)->relations);
 	/* It fires the deferred triggers of all shards in the transaction.  An errand would do that too late. */
 	if (IsA(node, ConstraintsSetStmt))
 		return !((ConstraintsSetStmt *) node)->deferred && GetConfigOption("quorate.branch", false, false)[0] != '\0';
@@ -720,6 +719,12 @@ is_called(Utility *u)
 		call.text = shard_text_of_statement(u->text, u->pstmt->stmt_location, u->pstmt->stmt_len);
 	if (call.text == NULL)
 		return false;
+	/* A lock changes no rows, so a trigger can take it while its statement has written only some shards. */
+	if (IsA(node, LockStmt) && shard_runs_for_key(true))
+	{
+		call.effect = EFFECT_WRITES;
+		call.only_reads = true;
+	}
 	shard_check_hidden_tables(call.text, NULL);
 	shard_note_effect();
 	if (!shard_call(&call))
@@ -729,6 +734,17 @@ is_called(Utility *u)
 	if (u->qc != NULL && IsA(node, CreateTableAsStmt))
 		SetQueryCompletion(u->qc, CMDTAG_SELECT, call.count);
 	return true;
+}
+
+/* No call has taken the lock.  If only this shard took it, it wouldn't exclude the same code for a key of another shard. */
+static void
+check_lock_of_one_shard(Utility *u)
+{
+	Node	   *node = u->pstmt->utilityStmt;
+
+	if (IsA(node, LockStmt) && u->context != PROCESS_UTILITY_TOPLEVEL && !shard_in_own_code && !shard_everywhere &&
+		shard_gateway_map[0] != '\0' && shard_runs_for_key(true) && names_table_of_others(((LockStmt *) node)->relations))
+		refuse("LOCK in code that cannot ask other shards", "Lock the table in a statement of its own, before this one.");
 }
 
 /* Runs a utility statement on a shard by calling "next", or hands it to the other shards. */
@@ -742,6 +758,7 @@ shard_run_utility(ProcessUtility_hook_type next, CopyStages copy, PlannedStmt *p
 
 	if (is_forwarded(&u) || is_called(&u))
 		return;
+	check_lock_of_one_shard(&u);
 	shard_check_scheduled_maintenance(node);
 	if (context != PROCESS_UTILITY_TOPLEVEL)
 		shard_warn_of_maintenance(node);

@@ -93,11 +93,10 @@ static void
 check_not_joined(Oid constraint)
 {
 	if (shard_may_join_new_rows())
-		ereport(ERROR,
-				(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
-				 errmsg("this statement cannot write the first row that refers to another shard by foreign key \"%s\"", get_constraint_name(constraint)),
-				 errdetail("It reads sharded tables in WITH or RETURNING, and was planned for rows that are on the shard of their parent."),
-				 errhint("Allow such rows first with quorate.far_foreign_key(), or write one with a plain statement.")));
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("this statement cannot write the first row that refers to another shard by foreign key \"%s\"", get_constraint_name(constraint)),
+					 errdetail("It reads sharded tables in WITH or RETURNING, and was planned for rows that are on the shard of their parent."),
+					 errhint("Allow such rows first with quorate.far_foreign_key(), or write one with a plain statement."));
 }
 
 /* The trigger of a near key has found no parent here.  A probe tells whether that is an ordinary violation. */

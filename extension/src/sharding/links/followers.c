@@ -29,6 +29,7 @@
 #include "access/table.h"
 #include "access/tableam.h"
 #include "access/xact.h"
+#include "catalog/pg_constraint.h"
 #include "catalog/pg_type.h"
 #include "commands/trigger.h"
 #include "miscadmin.h"
@@ -96,13 +97,17 @@ check_parent_not_shipped(const KeyPath *path, Datum value, Oid type)
  * Triggers
  */
 
-/* PostgreSQL's own error, which it raises if the parent is on another shard. */
+/*
+ * PostgreSQL's own error, which it raises if the parent is on another shard.  One server would check a deferred
+ * key only at the commit, so no EXCEPTION block may hide that this one has failed.
+ */
 static void
 refuse_parent(TriggerData *trigger, const KeyPath *path, Datum value)
 {
 	Relation	table = trigger->tg_relation;
 	Form_pg_attribute column = shard_attribute_of(table, path->columns[0]);
 	char	   *name = get_constraint_name(trigger->tg_trigger->tgconstraint);
+	bool		is_deferred = shard_declared_key(trigger->tg_trigger->tgconstraint)->condeferred;
 	bool		may_see = check_enable_rls(RelationGetRelid(table), InvalidOid, true) != RLS_ENABLED &&
 		pg_class_aclcheck(RelationGetRelid(table), GetUserId(), ACL_SELECT) == ACLCHECK_OK;
 
@@ -113,7 +118,8 @@ refuse_parent(TriggerData *trigger, const KeyPath *path, Datum value)
 					   may_see ? psprintf(" (%s)=(%s)", NameStr(column->attname), shard_output_text(value, column->atttypid)) : "",
 					   get_rel_name(path->parents[0])),
 			 errhint("In a sharded database, a row that follows another can refer to it only after that one has been inserted."),
-			 errtableconstraint(table, name)));
+			 errtableconstraint(table, name),
+			 is_deferred ? shard_note_refusal() : 0));
 }
 
 static TupleTableSlot *
@@ -169,7 +175,7 @@ check_place_without_parent(Relation table)
 {
 	if (is_shard() && shard_rows_of(RelationGetRelid(table)).follows != InvalidAttrNumber && this_shard.low >= this_shard.high)
 		ereport(ERROR,
-				(errcode(ERRCODE_CHECK_VIOLATION),
+				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("shard \"%s\" has no keys, and takes no rows of \"%s\"", NameStr(this_shard.name), RelationGetRelationName(table)),
 				 errhint("Insert the row in a statement of its own, through a gateway."),
 				 shard_note_refusal()));

@@ -337,11 +337,14 @@ refuse_crossing(Link *link, Fired *fired)
 	const char *child = RelationGetRelationName(link->child.table);
 	const char *parent = RelationGetRelationName(link->parent.table);
 	bool		of_parent = fired != NULL && fired->end == &link->parent;
+	bool		is_refusal;
 	char	   *values;
 
 	if (row == NULL)
 		return;
 	values = values_for(link, of_parent ? &link->parent : &link->child, row);
+	/* Equal keys are a rule of the schema only where foreign keys must stay near.  Elsewhere this is a refusal. */
+	is_refusal = fired != NULL && shard_may_become_far();
 	ereport(ERROR,
 			(errcode(ERRCODE_FOREIGN_KEY_VIOLATION),
 			 of_parent ?
@@ -354,7 +357,8 @@ refuse_crossing(Link *link, Fired *fired)
 					   get_attname(link->parent.path.steps > 0 ? link->parent.path.parents[link->parent.path.steps - 1] :
 								   RelationGetRelid(link->parent.table), link->parent.path.columns[link->parent.path.steps], false)),
 			 errhint("In a sharded database, a row and the row that it refers to must have equal keys."),
-			 errtableconstraint(link->child.table, NameStr(link->name))));
+			 errtableconstraint(link->child.table, NameStr(link->name)),
+			 is_refusal ? shard_note_refusal() : 0));
 }
 
 /*

@@ -563,7 +563,7 @@ relay_rows(PlanState *node)
 
 			end_rows(&parcel, node->state);
 			appendStringInfoString(full, parcel.data);
-			if (!insert_at_once(target->relid, full, needs_count, &count))
+			if (!insert_at_once(target, full, needs_count, &count))
 				shard_hold_parcel(full->data, shard_position());
 			destroyStringInfo(full);
 			parcel.len = head;
@@ -575,7 +575,7 @@ relay_rows(PlanState *node)
 	if (count == 0 && (node->state->es_processed > 0 || !has_statement_triggers(table) || !shard_all_hide_commands()))
 		return NULL;
 	end_rows(&parcel, node->state);
-	if (!insert_at_once(target->relid, &parcel, needs_count, &count))
+	if (!insert_at_once(target, &parcel, needs_count, &count))
 		add_relay(&rows.place, &parcel);
 	node->state->es_processed += count;
 	return NULL;

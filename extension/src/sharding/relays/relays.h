@@ -66,7 +66,7 @@ typedef struct WrittenBlock
 /* relays.c */
 
 /* Returns true if it has inserted the parcel's rows, and then sets "count".  Otherwise it may have added to the parcel's context. */
-typedef bool (*InsertAtOnce) (Oid table, StringInfo parcel, bool needs_count, uint64 *count);
+typedef bool (*InsertAtOnce) (RTEPermissionInfo *target, StringInfo parcel, bool needs_count, uint64 *count);
 
 extern void shard_notify(const char *channel, const char *payload, bool (*by_call) (const char *channel, const char *payload));
 extern RTEPermissionInfo *shard_relayed_target(QueryDesc *query);

@@ -60,6 +60,7 @@ struct EarlyRows
 	List	   *functions;		/* the application's functions in those, whose bodies may see more */
 	List	   *relations;		/* the tables and views that those bodies name */
 	bool		acts;			/* the bodies may do more than use those, or in a way that their words don't show */
+	bool		locks_rows;		/* they may change or lock existing rows */
 };
 
 /* In the memory of its query */
@@ -380,6 +381,7 @@ note_text(const char *text, bool uses_path, EarlyRows *early)
 		word = before == '"' ? pnstrdup(at, length) : downcase_identifier(at, length, false, false);
 		truncate_identifier(word, length, false);
 		early->acts |= (before == '"' && at[length] != '"') || has_effect(word, last);
+		early->locks_rows |= strstr(" update delete merge share ", psprintf(" %s ", word)) != NULL;
 		last = word;
 		note_word(word, at + length, uses_path && before != '.', early);
 	}
@@ -407,11 +409,12 @@ with_bodies(EarlyRows *noted, int changes)
 
 /* Do these functions surely do nothing but compute values, and use the relations that this lists? */
 bool
-shard_only_uses_relations(List *functions, List **relations)
+shard_only_uses_relations(List *functions, List **relations, bool *locks_rows)
 {
 	EarlyRows  *early = with_bodies(&(EarlyRows) {.functions = functions}, CHANGE_NONE);
 
 	*relations = early->relations;
+	*locks_rows = early->locks_rows;
 	return !early->acts;
 }
 

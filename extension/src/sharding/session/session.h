@@ -154,7 +154,7 @@ typedef struct EarlyRows EarlyRows;
 typedef void (*ScanCheck) (void *argument);
 extern bool shard_may_change_context(Query *query);
 extern EarlyRows *shard_note_early_rows(List *queries);
-extern bool shard_only_uses_relations(List *functions, List **relations);
+extern bool shard_only_uses_relations(List *functions, List **relations, bool *locks_rows);
 extern bool shard_are_rows_outdated(EarlyRows *early, ParamListInfo params);
 extern void shard_run_as_early(EarlyRows *early, void (*run) (void *), void *argument);
 pg_noreturn extern void shard_refuse_outdated_rows(void);

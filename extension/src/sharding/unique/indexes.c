@@ -493,12 +493,16 @@ shard_raise_duplicate(const UniqueIndex *unique, Datum *values, bool *nulls, Dup
 				 errmsg("could not create unique index \"%s\"", name),
 				 key != NULL ? errdetail("Key %s is duplicated.", key) : errdetail("Duplicate keys exist."),
 				 errtableconstraint(table, name)));
+	if (kind == DUPLICATE_OF_UPSERT)
+		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
+					 errmsg("ON CONFLICT DO UPDATE cannot update the row that has this value of \"%s\"", name),
+					 key != NULL ? errdetail("Key %s already exists.", key) : 0,
+					 errhint("The existing row has another shard key or parent than the new one. "
+							 "Update the existing rows first, and then insert the others."),
+					 errtableconstraint(table, name));
 	ereport(ERROR,
 			(errcode(ERRCODE_UNIQUE_VIOLATION),
 			 errmsg("duplicate key value violates unique constraint \"%s\"", name),
 			 key != NULL ? errdetail("Key %s already exists.", key) : 0,
-			 kind == DUPLICATE_OF_UPSERT ?
-			 errhint("The existing row has another shard key or parent than the new one, so ON CONFLICT DO UPDATE can't update it. "
-					 "Update the existing rows first, and then insert the others.") : 0,
 			 errtableconstraint(table, name)));
 }

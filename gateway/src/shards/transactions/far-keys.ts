@@ -69,7 +69,7 @@ const reusesValue = failure({
 });
 
 const passed = failure({
-  code: "23503",
+  code: "0A000",
   message: "a pipeline cannot go on after the first row that refers to a row with another shard key",
   detail: "Its later statements were planned for rows that are on the shard of their parent.",
   hint: "Allow such rows first with quorate.far_foreign_key(), or write one with a statement of its own.",

@@ -249,7 +249,7 @@ function* ofRefusals(setting: Setting, statements: readonly Judged[]): Found {
     );
   };
   yield* found(
-    "ON CONFLICT DO UPDATE fails with 23505 if it meets another tenant's row",
+    "ON CONFLICT DO UPDATE fails with 0A000 if it meets another tenant's row",
     "See that the value belongs to the tenant of the new row.",
     statements.filter(mayMeetOthers),
   );

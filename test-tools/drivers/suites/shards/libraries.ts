@@ -47,7 +47,7 @@ const withShardedTables: readonly Known[] = [
   },
   {
     test: anyTest,
-    said: /^ERROR 23505: .*\n.* on conflict \([^)]*\) where .* do update /i,
+    said: /^ERROR 0A000: .*\n.* on conflict \([^)]*\) where .* do update /i,
     reason: "refused: an upsert by a partial index, whose existing row has another key",
   },
   {
