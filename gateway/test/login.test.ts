@@ -315,3 +315,22 @@ t.test("replication that nobody could serve takes up no room", async (t) => {
   t.equal(open.worker.shared.tally.connections, 1);
   t.equal(open.worker.clients.tunnels.size, 0);
 });
+
+t.test("versions and options of the protocol are negotiated in the server's bytes", needs18, async (t) => {
+  const gateway = await startTestGateway({ host: "127.0.0.1", port: postgres.port });
+  t.teardown(() => gateway.close());
+  for (const minor of [0, 1, 2, 3, 9999]) {
+    for (const options of [[], ["_pq_.one"], ["_pq_.test_protocol_negotiation", "_pq_.two"]]) {
+      const packet = startup([["user", "postgres"], ...options.map((name) => [name, ""] as const)]);
+      packet.writeUInt16BE(minor, 6);
+      const answerAt = async (port: number): Promise<unknown[]> => {
+        const client = await RawClient.open(port);
+        client.send(packet);
+        const received = await client.until(1);
+        client.close();
+        return [received[0], received.find(({ type }) => type === "K")?.body.length];
+      };
+      t.same(await answerAt(gateway.port), await answerAt(postgres.port), `3.${minor} ${options}`);
+    }
+  }
+});

@@ -84,9 +84,15 @@ export function saslFinal(text: string): Buffer {
   return message(be.authentication, int32Bytes(12), text);
 }
 
+/** The protocol's manual speaks of the minor version, but PostgreSQL sends the whole one, and libpq insists on that. */
 export function negotiateVersion(newestMinor: number, unknown: readonly string[]): Buffer {
   const names = unknown.map((name) => `${name}\0`).join("");
-  return message(be.negotiateVersion, int32Bytes(newestMinor), int32Bytes(unknown.length), names);
+  return message(
+    be.negotiateVersion,
+    int32Bytes(protocol30 | newestMinor),
+    int32Bytes(unknown.length),
+    names,
+  );
 }
 
 export function startup(parameters: Iterable<readonly [string, string]>): Buffer {
