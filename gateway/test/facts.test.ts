@@ -207,6 +207,26 @@ t.test("blanks take as long as they are many, not as their square", async (t) =>
   t.ok(process.cpuUsage(before).user < 1_000_000);
 });
 
+t.test("a deeply nested text isn't parsed, but a flat one of the same length is", async (t) => {
+  const { parses } = facts.counts;
+  for (const [before, after = ""] of [
+    ["1 + "],
+    ["not "],
+    ["(", ")"],
+    ["f(0, ", ")"],
+    ["array[", "]"],
+    ["(a and ", ")"],
+    ["", "::int"],
+  ] as const) {
+    const found = factsOf(`explain select ${before.repeat(2_500)}1${after.repeat(2_500)}`);
+    t.match(found, { read: false, probe: true, pins: 0 }, before + after);
+  }
+  t.equal(facts.counts.parses, parses);
+  for (const each of ["(1), ", "a = 1 or "]) {
+    t.equal(factsOf(`explain select ${each.repeat(2_500)}1`).probe, false, each);
+  }
+});
+
 t.test("texts that are nested too deeply don't spoil the parser for others", async (t) => {
   for (let each = 0; each < 50; each++) {
     factsOf(`explain select ${each}${"+1".repeat(9_900)}`);

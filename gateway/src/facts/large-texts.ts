@@ -1,6 +1,6 @@
 /**
  * Texts that would keep the parser, and so all clients of the worker, busy for too long. Its time and memory grow with
- * the number of words and signs. Long strings cost little.
+ * the number of words and signs. Deep nesting costs several times as much, and long strings cost little.
  */
 import { skipComment, skipLine } from "./lexer.ts";
 import { opaque, type StatementFacts, unparsed } from "./statement-facts.ts";
@@ -11,6 +11,10 @@ const usualLimits: ParserLimits = { parts: 20_000, bytes: 1024 * 1024 };
 /** In a fleet, other tenants wait for the parser. */
 export const fleetLimits: ParserLimits = { parts: 2_000, bytes: 64 * 1024 };
 const longestHarmless = 2048;
+/** Each word or sign of an expression may put what follows one level deeper, as in `1 + 1 + …` or `NOT NOT …`. */
+const maxDepth = 2_000;
+/** The parser makes a flat list of what these separate. */
+const separator = /^([,;]|and|or)$/i;
 /** A run of signs takes quadratic time. */
 const manySigns = /[-+*/<>=~!@#%^&|`?]{64}/y;
 
@@ -50,6 +54,9 @@ export function factsWithoutParser(text: string): StatementFacts {
 function countParts(text: string, bytes: Buffer, maxParts: number): number {
   let parts = 0;
   let at = 0;
+  let depth = 0;
+  /** The depth at each open bracket. */
+  const open: number[] = [];
   while (at < text.length && parts <= maxParts) {
     part.lastIndex = at;
     const found = part.exec(text)?.[0] ?? " ";
@@ -65,6 +72,16 @@ function countParts(text: string, bytes: Buffer, maxParts: number): number {
       parts += next - at; // nested comments take quadratic time
     } else if (!/^[ \t\r\n]/.test(found)) {
       parts++;
+      if (found === "(" || found === "[") {
+        open.push(++depth);
+      } else if (found === ")" || found === "]") {
+        depth = open.pop() ?? 0;
+      } else {
+        depth = separator.test(found) ? (open.at(-1) ?? 0) : depth + 1;
+      }
+    }
+    if (depth > maxDepth) {
+      return Number.POSITIVE_INFINITY;
     }
     at = next;
   }
