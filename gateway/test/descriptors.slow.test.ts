@@ -1,9 +1,11 @@
 // needs: postgres
 /** The process may have few descriptors, and others want them all. No server is needed. */
 import * as net from "node:net";
+import { poll } from "@quorate/common";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
+import { startup } from "@quorate/wire/build.ts";
 import t from "tap";
-import { RawClient } from "./lib/raw-client.ts";
+import { RawClient, readable } from "./lib/raw-client.ts";
 
 for (const transport of ["native", "net"]) {
   t.test(`${transport}: when no descriptor is left`, async (t) => {
@@ -17,7 +19,7 @@ for (const transport of ["native", "net"]) {
       transport,
     });
     processes.descriptors = 256;
-    const { port } = await processes.start();
+    const { port, lines } = await processes.start();
     const login = () => RawClient.login(port, { user: "postgres", database: "quorate" });
 
     const strangers = Array.from({ length: 400 }, () => {
@@ -39,6 +41,14 @@ for (const transport of ["native", "net"]) {
       clients.push(await login());
     }
     t.ok(clients.length > 100 && clients.length < 256, `the ${clients.length}th is sent away at once`);
+    const late = await Promise.all(Array.from({ length: 10 }, () => RawClient.open(port)));
+    for (const each of late) {
+      each.send(startup([["user", "postgres"]]));
+      t.match(readable(await each.until(1)).join(), /C53300.*limit of 256 open files/, "and is told why");
+    }
+    const warnings = () => lines.filter((line) => line.includes("too few file descriptors"));
+    await poll(() => warnings().length > 0, { what: "a warning", timeoutMs: 20_000 });
+    t.equal(warnings().length, 1);
     for (const each of clients) {
       each.close();
     }

@@ -97,6 +97,7 @@ export class Login implements LinkOwner {
   #request: Startup | undefined;
   #dialogue: Dialogue | undefined;
   #entry: UserEntry | undefined;
+  #turnedAway: WireError | undefined;
   readonly startedAtMs: number;
   readonly #startups: Startups;
 
@@ -257,6 +258,10 @@ export class Login implements LinkOwner {
       this.#fail(request);
       return;
     }
+    if (this.#turnedAway !== undefined) {
+      this.#fail(this.#turnedAway);
+      return;
+    }
     this.#phase = "waiting";
     if (
       !this.#host.divert?.({ login: this, link: this.#link, request, done: (way) => this.#diverted(way) })
@@ -407,9 +412,18 @@ export class Login implements LinkOwner {
   }
 
   refuse(reason: string): void {
+    this.failNow(wireError("FATAL", "57P03", reason));
+  }
+
+  failNow(error: WireError): void {
     if (!this.over) {
-      this.#fail(wireError("FATAL", "57P03", reason));
+      this.#fail(error);
     }
+  }
+
+  /** It gets this error for its startup packet, because drivers don't show one that comes earlier. It may still cancel. */
+  turnAway(error: WireError): void {
+    this.#turnedAway = error;
   }
 
   drained(): void {}

@@ -37,6 +37,10 @@ export class NativeLink implements ServerSideLink {
     return this.#id;
   }
 
+  get fd(): number {
+    return this.#moved?.fd ?? this.#transport.descriptor(this.#id);
+  }
+
   get over(): boolean {
     return this.#over;
   }

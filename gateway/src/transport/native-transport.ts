@@ -369,6 +369,10 @@ export class NativeTransport implements Transport {
     return this.#addon.close(id, atOnce ? 1 : 0) === 1;
   }
 
+  descriptor(id: number): number {
+    return this.#addon.descriptor(id);
+  }
+
   peer(id: number): string {
     return this.#addon.peer(id);
   }

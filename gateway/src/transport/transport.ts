@@ -95,6 +95,8 @@ export interface ServerSideLink extends Link {
   startTls(context: SecureContext, already: Buffer | undefined, secure: (link: ServerSideLink) => void): void;
   /** ALPN as negotiated; false without, null when there is no TLS. */
   readonly alpn: string | false | null;
+  /** Its file descriptor, if it is a connection of its own. */
+  readonly fd?: number;
   /** The host that the client has asked for by SNI. */
   readonly serverName?: string | undefined;
   /** Undefined: it has shown none, or wasn't asked for one. */

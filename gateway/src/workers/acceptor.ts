@@ -21,6 +21,7 @@ import { type Startup, Startups } from "../logins/startup.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { askLeaderOrFollowers, type Told } from "./ask-followers.ts";
 import { ShardLogins } from "./shard-logins.ts";
+import { SpareDescriptors } from "./spare-descriptors.ts";
 import type { Worker } from "./worker.ts";
 
 /** So many clients there may be. */
@@ -48,6 +49,7 @@ export class Acceptor implements LoginHost {
   readonly #hostNames: HostNames;
   /** The others are for clients and servers. */
   readonly #descriptors = maxDescriptors() / 4;
+  readonly #spare: SpareDescriptors;
   /** By follower; undefined: the leader. */
   readonly #checks = new Map<string | undefined, Checks>();
   /** By shard, for those other than home. */
@@ -58,6 +60,7 @@ export class Acceptor implements LoginHost {
 
   constructor(worker: Worker) {
     this.#worker = worker;
+    this.#spare = new SpareDescriptors(worker.shared, maxDescriptors());
     this.companyLogins = new CompanyLogins(worker.shared);
     this.#ownNetworks = ownNetworks(() => worker.nowMs());
     this.#hostNames = new HostNames(worker.options.transport);
@@ -138,6 +141,7 @@ export class Acceptor implements LoginHost {
     this.#makeRoom();
     const login = new Login(this, link, this.#worker.nowMs(), readOnly);
     this.#logins.add(login);
+    this.#spare.check(login, link.fd ?? 0);
     return login;
   }
 
