@@ -36,3 +36,23 @@ t.test("clients with long statements go in small groups, and first those who wai
   t.ok(Math.max(...parcels.map((each) => each.clients.length)) < 2_000_000);
   t.equal(packed[1]?.[0]?.processId, last?.processId);
 });
+
+t.test("moving goes on beyond drainMs while clients still move", async (t) => {
+  const { gateway, login } = await scene(t, postgres, { drainMs: 3_000 });
+  const pinned = await login();
+  await pinned.query("select pg_advisory_lock(1)");
+  await Promise.all(Array.from({ length: 200 }, () => login()));
+  let [nowMs, moved] = [0, 0];
+  // Each parcel takes longer than drainMs. Once all have gone, the time passes for the client that can't.
+  gateway.worker.nowMs = () => {
+    nowMs += moved === 200 ? 1_000 : 0;
+    return nowMs;
+  };
+  await gateway.worker.handOver(async ({ fds }) => {
+    nowMs += 4_000;
+    moved += fds.length;
+    return fds.map(() => true);
+  });
+  t.equal(moved, 200);
+  t.match(readable(await pinned.until(1)).join(), /57P01/);
+});

@@ -262,7 +262,7 @@ export class Clients implements SessionHost {
   }
 
   leaves(session: Session): boolean {
-    return this.#departures?.takes(session) ?? false;
+    return this.#departures?.holds(session) ?? false;
   }
 
   /** What goes with a client to another process. */

@@ -43,16 +43,35 @@ export class Departures {
   readonly #staying = new WeakSet<Session>();
   /** How often those who wait to go could not. */
   readonly #tries = new WeakMap<Session, number>();
+  /** Those who have begun a request, which waits until they have gone. */
+  readonly #waiting = new Set<Session>();
+  /** Those that this round has yet to look at. */
+  #ahead: Iterable<Session>;
   #over = false;
 
   constructor(clients: Clients, pass: Pass, relays: Relays) {
     this.#clients = clients;
     this.#pass = pass;
     this.#relays = relays;
+    this.#ahead = clients.values();
+  }
+
+  /** Begins another round. Each parcel goes on where the last one has stopped, so a round looks at each client once. */
+  lookAgain(): void {
+    this.#ahead = this.#clients.values();
+  }
+
+  /** The session wants to begin a request. Returns true if it has to wait, because it goes first. */
+  holds(session: Session): boolean {
+    const goes = this.#takes(session);
+    if (goes) {
+      this.#waiting.add(session);
+    }
+    return goes;
   }
 
   /** It is between transactions, and can go: a busy client would otherwise never be found at rest. */
-  takes(session: Session): boolean {
+  #takes(session: Session): boolean {
     const { link } = session;
     return (
       link !== deadLink &&
@@ -85,27 +104,30 @@ export class Departures {
 
   /** Those who have begun a request go first: they wait. */
   #collect(leaving: Leaving[], packed: MovedClient[]): void {
-    const all = [...this.#clients.values()];
-    const waits = ({ phase }: Session) => phase.kind === "leaving";
     let bytes = 0;
-    for (const session of [...all.filter(waits), ...all.filter((each) => !waits(each))]) {
-      if (leaving.length === maxAtOnce || bytes > maxBytesAtOnce) {
-        return;
-      }
-      if (!this.takes(session)) {
-        continue;
-      }
-      const { link } = session;
-      const { peer } = link;
-      const fd = hasTls(link) ? this.#relays.detach(link) : link.detach();
-      if (fd !== undefined) {
-        session.setLink(deadLink); // a relayed link lives on, and only the next owner may write to it
-        leaving.push({ session, peer, fd });
-        const client = this.#clients.packUp(session, peer);
-        packed.push(client);
-        bytes += weightOf(client);
-      } else if (session.phase.kind === "leaving") {
-        this.#tryAgain(session);
+    for (const some of [this.#waiting, this.#ahead]) {
+      for (const session of some) {
+        if (session.phase.kind !== "leaving") {
+          this.#waiting.delete(session);
+        }
+        if (!this.#takes(session)) {
+          continue;
+        }
+        const { link } = session;
+        const { peer } = link;
+        const fd = hasTls(link) ? this.#relays.detach(link) : link.detach();
+        if (fd !== undefined) {
+          session.setLink(deadLink); // a relayed link lives on, and only the next owner may write to it
+          leaving.push({ session, peer, fd });
+          const client = this.#clients.packUp(session, peer);
+          packed.push(client);
+          bytes += weightOf(client);
+        } else if (session.phase.kind === "leaving") {
+          this.#tryAgain(session);
+        }
+        if (leaving.length === maxAtOnce || bytes > maxBytesAtOnce) {
+          return;
+        }
       }
     }
   }

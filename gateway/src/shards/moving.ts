@@ -10,6 +10,7 @@ import { type Reported, settingsOf } from "../backend/settings.ts";
 import type { Clients, MovedShardedClient, SessionSpec } from "../cluster/clients.ts";
 import { hasTls, maxAtOnce, maxBytesAtOnce, maxTries, type Pass } from "../cluster/departures.ts";
 import { reportedOf, rests } from "../session/moving.ts";
+import type { Session } from "../session/session.ts";
 import type { Relays } from "../transport/relays.ts";
 import { deadLink, type LinkOwner, type WholeSession } from "../transport/transport.ts";
 import type { EarlierCommit, EarlierCommits } from "./connections/earlier-commits.ts";
@@ -72,6 +73,8 @@ export class ShardedDepartures {
   readonly #relays: Relays;
   readonly #departures = new Map<MovableSession, Departure>();
   readonly #staying = new WeakSet<MovableSession>();
+  /** Those that this round has yet to look at. */
+  #ahead: Iterable<Session>;
   #over = false;
 
   /** `clients`: of home. */
@@ -79,6 +82,12 @@ export class ShardedDepartures {
     this.#clients = clients;
     this.#pass = pass;
     this.#relays = relays;
+    this.#ahead = clients.values();
+  }
+
+  /** Begins another round, as in ../cluster/departures.ts. */
+  lookAgain(): void {
+    this.#ahead = this.#clients.values();
   }
 
   /** Ends when the session has gone, or may go on here. Undefined: it can't go now. */
@@ -120,7 +129,10 @@ export class ShardedDepartures {
   #collect(leaving: Leaving[]): void {
     let bytes = 0;
     for (const [session, departure] of this.#departures) {
-      if (departure.state !== "ready" || leaving.length === maxAtOnce || bytes > maxBytesAtOnce) {
+      if (leaving.length === maxAtOnce || bytes > maxBytesAtOnce) {
+        break;
+      }
+      if (departure.state !== "ready") {
         continue;
       }
       if (this.#over || !isFree(session)) {
@@ -141,9 +153,14 @@ export class ShardedDepartures {
         this.#stay(session);
       }
     }
-    for (const { link, phase } of this.#clients.values()) {
+    // Only a parcel's worth is made ready at a time, so that whoever begins a request doesn't wait behind all idle clients.
+    const enough = this.#departures.size + maxAtOnce;
+    for (const { link, phase } of this.#ahead) {
       if (link.whole !== undefined && phase.kind !== "greeting") {
         void this.offer(link.whole as MovableSession);
+      }
+      if (this.#departures.size >= enough) {
+        return;
       }
     }
   }

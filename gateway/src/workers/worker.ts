@@ -188,19 +188,23 @@ export class Worker {
 
   /**
    * Another process has the ports now. Clients go there as soon as they rest, and are served here until then; who can't
-   * go may stay until the time is over.
+   * go may stay until nobody has gone for `drainMs`. That ends, because no new clients come and each one goes only once.
    */
   async handOver(pass: Pass): Promise<void> {
     this.#stopListening();
     const departures = new Departures(this.clients, pass, this.#relays);
     this.clients.leaveBy(departures);
     const sharded = this.shards?.leave(pass, this.#relays);
-    const sinceMs = this.nowMs();
-    while (this.#busy && this.nowMs() - sinceMs < this.config.drainMs) {
-      if ((await departures.send()) + ((await sharded?.send()) ?? 0) === 0) {
+    let movedAtMs = this.nowMs();
+    while (this.#busy && this.nowMs() - movedAtMs < this.config.drainMs) {
+      if ((await departures.send()) + ((await sharded?.send()) ?? 0) > 0) {
+        movedAtMs = this.nowMs();
+      } else {
         // Of many who can't go, each costs something.
         const pauseMs = departMs + this.clients.size / 100;
         await new Promise((resolve) => setTimeout(resolve, pauseMs));
+        departures.lookAgain();
+        sharded?.lookAgain();
       }
       this.options.transport.turn(() => {
         for (const pools of this.allPools) {

@@ -10,11 +10,19 @@
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { ChildRunner, killLeftover, type Logger, sendSignal, watchTlsFiles } from "@quorate/common";
+import {
+  ChildRunner,
+  killLeftover,
+  type Logger,
+  runningRelease,
+  sendSignal,
+  watchTlsFiles,
+} from "@quorate/common";
 import { Ticker } from "@quorate/common/ticker.ts";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { bindPasswordFile, gatewayLogins } from "@quorate/config/logins-config.ts";
+import { poolerDrainMs } from "@quorate/config/pooler-settings.ts";
 import { jwksUrlOf, type RestSecrets, restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -32,6 +40,7 @@ import {
 } from "./pooler-config.ts";
 import { PoolerFiles, poolerFiles } from "./pooler-files.ts";
 import { unseal } from "./sealed.ts";
+import { type SlowTakeover, slowTakeoverOf } from "./slow-takeover.ts";
 
 export const gatewayMain: string = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
 const metricsTimeoutMs = 1_000;
@@ -85,6 +94,8 @@ export class Pooler implements Part {
   #restIsUnusable = false;
   #logins: { recorded: object; file: string | undefined; section: object | undefined } | undefined;
   #nextId = 0;
+  /** Until our gateway listens, the configuration has the `drainMs` that the one before it needs. */
+  #slowTakeover: SlowTakeover | undefined;
   #listening: { readonly pid: number | undefined; readonly release: string | undefined } | undefined;
 
   constructor(options: PoolerOptions) {
@@ -105,6 +116,7 @@ export class Pooler implements Part {
   async start(): Promise<void> {
     const { logger, config } = this.#options;
     if (existsSync(this.#files.at("stays"))) {
+      this.#slowTakeover = slowTakeoverOf(this.#files, config.pooler.drainMs ?? poolerDrainMs);
       rmSync(this.#files.at("stays"));
     } else {
       await killLeftover(this.#files.at("pid"), this.#files.at("config"), (pid) =>
@@ -117,6 +129,9 @@ export class Pooler implements Part {
     }
     this.#files.copyTls();
     this.#poll();
+    if (this.#slowTakeover !== undefined) {
+      sendSignal(this.#slowTakeover.pid, "SIGHUP");
+    }
     this.#child.start();
     this.#ticker.start();
     const { tls } = config;
@@ -191,6 +206,7 @@ export class Pooler implements Part {
     const wanted = {
       ...(this.workers > 1 && { workers: this.workers }),
       ...poolerConfig(config, this.#sidecars),
+      ...(this.#slowTakeover && { drainMs: this.#slowTakeover.drainMs }),
       upgrade: this.#upgrade,
       shards: others && gatewayShardsOf(others),
       rest,
@@ -270,7 +286,7 @@ export class Pooler implements Part {
    * them over.
    */
   async leave(): Promise<void> {
-    this.#files.write(poolerFiles.stays, "");
+    this.#files.write(poolerFiles.stays, runningRelease);
     this.#child.say({ kind: "stay" } satisfies ToGateway);
     await this.metrics(); // answered after that
   }
@@ -287,6 +303,7 @@ export class Pooler implements Part {
       this.#pidWithShards = this.pid;
     } else {
       this.#listening = { pid: this.pid, release: message.release };
+      this.#slowTakeover = undefined;
       this.#options.logger.info({ port: message.port }, "the pooler listens");
     }
   }
