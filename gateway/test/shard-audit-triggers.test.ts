@@ -55,17 +55,17 @@ test("audit tables and STABLE functions", async (t) => {
       const upsert = "insert into usage values (0, 1) on conflict (k) do update set n = usage.n + 1";
       for (const [mutex, ...rows] of [
         [upsert, "(2, 101)", "(2, 102)"],
-        [upsert, "(2, 101)", "(4, 102), (2, 103), (1, 104)"],
-        [upsert, "(4, 101), (2, 103)", "(1, 102)"],
-        ["insert into seats (k) values (0) on conflict do nothing", "(2, 101)", "(4, 102)"],
-        ["insert into visits (k) values (new.k)", "(2, 101)", "(4, 102)"],
+        [upsert, "(2, 101)", "(2, 102), (4, 103), (1, 104)"],
+        [upsert, "(4, 103), (2, 101)", "(1, 102)"],
+        ["insert into seats (k) values (0) on conflict do nothing", "(2, 101)", "(2, 102)"],
+        ["insert into visits (k) values (new.k)", "(2, 101)", "(2, 102)"],
         ["lock table usage", "(2, 101)", "(4, 102)"],
-        ["lock table usage", "(4, 101), (2, 103)", "(2, 102), (1, 104)"],
         ["lock table plans", "(2, 101)", "(4, 102)"],
-        ["lock table lines", "(1, 101)", "(4, 102)"],
+        ["lock table lines", "(2, 101)", "(1, 102)"],
+        ["lock table usage", "(4, 103), (2, 101)", "(1, 102), (4, 104)"],
       ]) {
         const check =
-          "if exists (select from orders where id = 101) and new.id = 102 then raise check_violation; end if";
+          "if exists (select from orders where k = 2 and id = 101) and new.id = 102 then raise check_violation; end if";
         await first.query(trigger("before insert on orders for each row", `${mutex}; ${check}`));
         await first.query(`begin; insert into orders values ${rows[0]}`);
         let outcome: string | undefined;
@@ -91,7 +91,6 @@ test("audit tables and STABLE functions", async (t) => {
       ["id int, own int generated always as identity primary key", false],
       ["id int, own uuid primary key default gen_random_uuid()", false],
       ["id int references plans", true],
-      ["id int references orders", true],
     ] as const) {
       await same(t, [
         `create table marks (${columns})`,

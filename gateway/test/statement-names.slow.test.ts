@@ -26,6 +26,9 @@ const sync = wire.sync();
 /** More than a server connection keeps. */
 const many = Array.from({ length: 501 }, (_, each) => `select ${each}`);
 
+/** Only 63 bytes of a name count. */
+const long = (end: string): string => `${"n".repeat(2_000)}${end}`;
+
 /** Steps, each a list of messages that are sent together. */
 const cases: Readonly<Record<string, readonly (readonly Buffer[])[]>> = {
   "an unnamed statement that is parsed behind a request that fails": [
@@ -42,6 +45,16 @@ const cases: Readonly<Record<string, readonly (readonly Buffer[])[]>> = {
       wire.query("select 6"),
     ],
     [wire.describe("S", ""), sync],
+  ],
+  "long names of statements and portals": [
+    [wire.parse(long("a"), "select 1"), wire.describe("S", long("b")), ...run(long("c")), sync],
+    [wire.parse(long("b"), "select 2"), sync],
+    [wire.parse("n".repeat(62), "select 3"), ...run("n".repeat(62)), ...run("n".repeat(63)), sync],
+    [wire.bind(long("a"), long("a")), wire.describe("P", long("b")), wire.execute(long("c")), sync],
+    [wire.bind(long("a"), long("a")), wire.bind(long("b"), long("a")), sync],
+    [wire.bind(long("a"), long("a")), wire.closePortal(long("b")), wire.execute(long("a")), sync],
+    q(`execute ${"n".repeat(63)}`),
+    [...run(long("d")), wire.closeStatement(long("e")), ...run(long("a")), sync],
   ],
   "an unnamed statement after the session's last PREPARE is gone": [
     q("prepare p as select 1"),

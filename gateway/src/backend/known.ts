@@ -52,13 +52,13 @@ export class Known {
     this.#greetings.clear();
   }
 
-  /** Names of settings that clients made up, as far as seen. */
+  /** Names of settings that clients made up, as far as seen. They aren't needed where the extension lists them. */
   get customNames(): ReadonlySet<string> {
     return this.#customNames;
   }
 
   noteCustomNames(names: readonly string[]): void {
-    if (this.#customNames.size < maxCustomNames) {
+    if (!this.#found.listsSettings && this.#customNames.size < maxCustomNames) {
       for (const name of names) {
         this.#customNames.add(name);
       }

@@ -1,6 +1,11 @@
 /** Estimates the memory that connections keep. A shared text counts for the first one that has it. */
 import type { Statement, Text } from "./statements.ts";
 
+/** What one session may keep. It leaves room for several statements of the largest size. */
+export const maxSessionBytes = 256 * 1024 * 1024;
+/** A byte that arrives takes at most about so many in memory. */
+export const maxGrowth = 64;
+
 const statementBytes = 600;
 const entryBytes = 64;
 

@@ -2,11 +2,14 @@
 
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
-import { readError, type WireError } from "@quorate/wire/errors.ts";
+import { readError, type WireError, wireError } from "@quorate/wire/errors.ts";
 import type { InternalResult } from "./holder.ts";
-import type { MemoryEstimate } from "./memory-estimate.ts";
+import { type MemoryEstimate, maxSessionBytes } from "./memory-estimate.ts";
 
 type Done = (result: InternalResult) => void;
+
+/** A client decides how large some answers are, such as the list of its settings. */
+const tooLarge = wireError("ERROR", "53200", "the answer to a query of the gateway is too large");
 
 class OwnQuery {
   readonly #done: Done;
@@ -14,6 +17,7 @@ class OwnQuery {
   readonly endsTransaction: boolean;
   readonly #rows: (string | null)[][] = [];
   #error: WireError | undefined;
+  #bytes = 0;
 
   constructor(done: Done, endsTransaction: boolean) {
     this.#done = done;
@@ -21,7 +25,11 @@ class OwnQuery {
   }
 
   message(type: number, bytes: Buffer, start: number, end: number): void {
-    if (type === be.dataRow) {
+    this.#bytes += end - start;
+    if (this.#bytes > maxSessionBytes) {
+      this.#rows.length = 0;
+      this.#error = tooLarge;
+    } else if (type === be.dataRow) {
       this.#rows.push(readRow(bytes, start));
     } else if (type === be.functionResult) {
       this.#rows.push([int32(bytes, start + 5) < 0 ? null : bytes.utf8Slice(start + 9, end)]);

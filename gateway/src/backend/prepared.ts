@@ -7,6 +7,9 @@ import type { MemoryEstimate } from "./memory-estimate.ts";
 import { nameless, nextEvent, type Statement } from "./statements.ts";
 
 const maxStatements = 500;
+/** Of their texts, which stay in memory after their clients have closed them. */
+const maxBytes = 32 * 1024 * 1024;
+const none: readonly Statement[] = [];
 
 export class Copy {
   /** The statement for which it was prepared. */
@@ -47,6 +50,7 @@ export class Copy {
 export class Prepared {
   /** By their names on the server, the oldest first. */
   readonly #named = new Map<Buffer, Copy>();
+  #bytes = 0;
   #unnamed: Copy | undefined;
 
   get size(): number {
@@ -69,21 +73,30 @@ export class Prepared {
     return copy?.statement === statement ? copy : undefined;
   }
 
-  /** Takes the place of another one of its name. Returns the statement that must be closed first, if there is one. */
-  add(copy: Copy): Statement | undefined {
-    const { serverName } = copy.statement;
+  /** Takes the place of another one of its name, or of the oldest ones. Returns the statements that must be closed first. */
+  add(copy: Copy): readonly Statement[] {
+    const { serverName, body } = copy.statement;
     if (serverName === nameless) {
       this.#unnamed = copy;
-      return undefined;
+      return none;
     }
-    const closed =
-      this.#named.get(serverName) ??
-      (this.#named.size >= maxStatements ? this.#named.values().next().value : undefined);
-    if (closed !== undefined) {
-      this.#named.delete(closed.statement.serverName);
+    const before = this.#named.get(serverName);
+    const closed = before === undefined ? [] : [this.#remove(before)];
+    for (const oldest of this.#named.values()) {
+      if (this.#named.size < maxStatements && this.#bytes <= maxBytes) {
+        break;
+      }
+      closed.push(this.#remove(oldest));
     }
     this.#named.set(serverName, copy);
-    return closed?.statement;
+    this.#bytes += body.length;
+    return closed;
+  }
+
+  #remove({ statement }: Copy): Statement {
+    this.#named.delete(statement.serverName);
+    this.#bytes -= statement.body.length;
+    return statement;
   }
 
   /** The server has dropped its unnamed statement, as it does for a simple query. */
@@ -103,6 +116,7 @@ export class Prepared {
   notClosed(statement: Statement): void {
     if (!this.#named.has(statement.serverName)) {
       this.#named.set(statement.serverName, new Copy(statement, false, 0));
+      this.#bytes += statement.body.length;
       this.notParsed(statement);
     }
   }
@@ -117,6 +131,7 @@ export class Prepared {
   /** None of the named ones is there any more. */
   clear(): void {
     this.#named.clear();
+    this.#bytes = 0;
   }
 
   /** All that stand under names of ours, which the caller closes. */

@@ -1,6 +1,7 @@
 /** A tenant that keeps too much in the gateway's memory loses its heaviest connections. */
 import { wireError } from "@quorate/wire/errors.ts";
 import { MemoryEstimate } from "../backend/memory-estimate.ts";
+import { endForMemory } from "../session/memory-limit.ts";
 import type { Worker } from "../workers/worker.ts";
 
 type Load = { readonly bytes: number; end(): void };
@@ -21,23 +22,12 @@ export function keepWithin({ clients, pools, shared }: Worker, maxBytes: number)
   const reason = `this tenant's connections need more than ${maxBytes} bytes of the gateway's memory`;
   const hint =
     "Prepare fewer statements, send shorter ones, read all answers, or have fleet.memoryBytes raised.";
+  const error = wireError("FATAL", "53200", reason, { hint });
   const estimate = new MemoryEstimate();
   const loads: Load[] = [];
   for (const session of clients.values()) {
     session.estimateMemory(estimate);
-    const end = (): void => {
-      const { link, branch } = session;
-      // A client that doesn't read would keep its queue, and no error can follow a part of an answer.
-      if (link.queued > 0 || branch.server?.inMessage === true) {
-        link.destroy();
-      } else {
-        session.fatal(wireError("FATAL", "53200", reason, { hint }));
-      }
-      if (branch.server !== undefined) {
-        clients.cancelAndClose(branch.server, reason);
-      }
-    };
-    loads.push({ bytes: estimate.take(), end });
+    loads.push({ bytes: estimate.take(), end: () => endForMemory(session, error) });
   }
   for (const pool of pools.values()) {
     for (const server of pool.servers) {

@@ -3,6 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { type Tenant, tenantSecret } from "@quorate/config/fleet-map.ts";
 import { type Access, connectSidecar } from "@quorate/proto";
 import { answerCommand } from "../admin/commands.ts";
+import { maxGrowth } from "../backend/memory-estimate.ts";
 import { Counters } from "../budget/counters.ts";
 import type { Config, FleetConfig } from "../config/config.ts";
 import { type Login, mockSecretOf } from "../logins/login.ts";
@@ -32,8 +33,6 @@ export type TenantHost = {
 
 /** Sidecars report changes at once. Positions and signs of life may be rare. */
 const pace = { intervalMs: 5_000, idleMs: 30_000, silenceMs: 8_000, pauseMs: 1_000, routesOnly: true };
-/** A byte that arrives takes at most about so many in memory. */
-const maxGrowth = 64;
 /** No startup packet can name it, so a tenant's roles get no console. */
 const noConsole = { database: "\0", users: [], viewers: [] };
 

@@ -19,6 +19,8 @@ import { channelOf, listenSql, payloadOf } from "./notification.ts";
 
 /** What a client may leave unread. The hub can't wait for it, because the others would wait, too. */
 const maxUnreadBytes = 8 * 1024 * 1024;
+/** A session with more keeps its own connection, so that its channels take none of the gateway's memory. */
+const maxChannels = 10_000;
 /** After an attempt to park has failed. */
 const againMs = 10_000;
 
@@ -82,22 +84,26 @@ export class Listener implements Subscriber {
     const server = branch.server as Connection;
     this.#state = "parking";
     branch.session.to(looking);
-    this.#ask(server, "SELECT pg_catalog.pg_listening_channels()", ({ error, rows }) => {
-      if (error !== undefined || !this.#hub.isOpen) {
-        return this.#stay();
-      }
-      this.#channels = rows.flatMap(([name]) => name ?? []);
-      this.#hub.subscribe(this, () => {
-        if (this.#state === "parking" && !branch.gone) {
-          this.#cutOver(
-            server,
-            [],
-            () => this.#letGo(server),
-            () => this.#stay(server),
-          );
+    this.#ask(
+      server,
+      `SELECT pg_catalog.pg_listening_channels() LIMIT ${maxChannels + 1}`,
+      ({ error, rows }) => {
+        if (error !== undefined || rows.length > maxChannels || !this.#hub.isOpen) {
+          return this.#stay();
         }
-      });
-    });
+        this.#channels = rows.flatMap(([name]) => name ?? []);
+        this.#hub.subscribe(this, () => {
+          if (this.#state === "parking" && !branch.gone) {
+            this.#cutOver(
+              server,
+              [],
+              () => this.#letGo(server),
+              () => this.#stay(server),
+            );
+          }
+        });
+      },
+    );
   }
 
   /** It is parked, and has got this connection for a request. */

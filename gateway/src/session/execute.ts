@@ -12,7 +12,7 @@ import { doubt, mustDrain, note, noteOther } from "./admission.ts";
 import { aimParameters, aimStatement } from "./aim.ts";
 import { readsCurrent } from "./catch-up.ts";
 import { checkRows } from "./descriptions.ts";
-import { blocked, done, incomplete, malformed, type Outcome, sendBeginning } from "./outcome.ts";
+import { blocked, done, incomplete, type Outcome, sendBeginning } from "./outcome.ts";
 import { nameOnServer, unknownStatement } from "./prepare.ts";
 import { refuseBanned } from "./refuse.ts";
 import { beginsAnew } from "./result-parts.ts";
@@ -21,14 +21,11 @@ import type { Session } from "./session.ts";
 
 const scratch = Buffer.allocUnsafeSlow(1024);
 
-/** Of Bind up to its values, which must fit into `scratch` with another name. */
-const maxBindHeadBytes = 901;
+/** A portal's name of this length fits into `scratch` with the rest of Bind's head. */
+const maxCopiedPortalBytes = 512;
 
 export function handleBind(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
   const { at, portalAt, statementAt, statementEnd, rest: valuesAt, next, end } = message;
-  if (valuesAt - at > maxBindHeadBytes) {
-    return next > end ? incomplete : malformed(session);
-  }
   const name = message.statement(bytes);
   const statement = session.statements.get(name);
   if (statement !== undefined) {
@@ -96,10 +93,17 @@ export function handleBind(session: Session, bytes: Buffer, message: FrontendMes
   const portalLength = statementAt - portalAt;
   scratch[0] = fe.bind;
   putInt32(scratch, 1, next - at - 1 + serverName.length - (statementEnd - statementAt));
-  copyBytes(bytes, portalAt, statementAt, scratch, 5);
-  copyBytes(serverName, 0, serverName.length, scratch, 5 + portalLength);
-  scratch[5 + portalLength + serverName.length] = 0;
-  server.link.send(scratch, 0, 6 + portalLength + serverName.length);
+  let nameAt = 0;
+  if (portalLength <= maxCopiedPortalBytes) {
+    copyBytes(bytes, portalAt, statementAt, scratch, 5);
+    nameAt = 5 + portalLength;
+  } else {
+    server.link.send(scratch, 0, 5);
+    server.link.send(bytes, portalAt, statementAt);
+  }
+  copyBytes(serverName, 0, serverName.length, scratch, nameAt);
+  scratch[nameAt + serverName.length] = 0;
+  server.link.send(scratch, 0, nameAt + serverName.length + 1);
   sendBeginning(session, server, bytes, valuesAt, next, end);
   return done;
 }
@@ -223,6 +227,7 @@ export function handleClose(session: Session, bytes: Buffer, message: FrontendMe
   }
   const request = session.ensureRequest();
   if (message.target !== target.statement) {
+    session.transaction?.closePortal(name);
     request.keep(server.status !== txIdle, bytes, at, next, next);
   }
   request.extend();

@@ -7,7 +7,10 @@ import { customNamesIn } from "../facts/custom-names.ts";
 import { pins } from "../facts/statement-facts.ts";
 import { leaderLevel, levelChanges } from "../route/choose-follower.ts";
 import type { Branch } from "./branch.ts";
+import { checkMemory } from "./memory-limit.ts";
 
+/** A function can make settings of any size from a few bytes of the client's. */
+const largeSettingsBytes = 1024 * 1024;
 const limitName = "quorate.max_staleness";
 
 /**
@@ -92,4 +95,7 @@ function found({ session, pool, pinning }: Branch, server: Connection, result: P
   }
   server.state.found(settings, result.usedTemp);
   session.settings.found(settings);
+  if (settings.key.length > largeSettingsBytes) {
+    pool.host.later(0, () => checkMemory(session));
+  }
 }

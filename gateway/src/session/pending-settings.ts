@@ -74,6 +74,10 @@ export class PendingSettings {
     return this.#levels.flatMap(({ changes }) => changes);
   }
 
+  get savepoints(): number {
+    return this.#levels.length - 1;
+  }
+
   /** The transaction has committed: its changes are the session's. */
   take(): readonly Change[] {
     const { changes } = this;

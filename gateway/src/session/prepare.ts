@@ -128,8 +128,7 @@ const tried = `${serverNamePrefix}tried`;
 /** The statement's Parse comes next. */
 function makeRoom(server: Connection, statement: Statement, isShared: boolean): Copy {
   const copy = new Copy(statement, isShared, server.ledger.nextPosition);
-  const closed = server.statements.add(copy);
-  if (closed !== undefined) {
+  for (const closed of server.statements.add(copy)) {
     server.ledger.push(owed.closeHidden, undefined, closed);
     send(server, closeStatement(closed.serverName.toString()));
   }

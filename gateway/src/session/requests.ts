@@ -86,7 +86,10 @@ function handleAll(
       continue;
     }
     if (outcome === incomplete) {
-      input.wants(type === fe.query ? neededOf(next - at) : next - at);
+      // Of a Bind whose names are incomplete, a little more is enough. Its values are passed on as they come.
+      const lacksNames = type === fe.bind && !reader.isReadable;
+      const length = lacksNames ? Math.min(next - at, 2 * (end - at)) : next - at;
+      input.wants(type === fe.query ? neededOf(length) : length);
       return at;
     }
     if (outcome === ended) {

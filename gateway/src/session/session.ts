@@ -11,6 +11,7 @@ import { Activity } from "./activity.ts";
 import { Branch } from "./branch.ts";
 import { Failure } from "./failure.ts";
 import { Input } from "./input.ts";
+import { allowanceAt, checkMemory } from "./memory-limit.ts";
 import { type Greeted, gone, greeting, type Phase, step } from "./phase.ts";
 import { Request } from "./request.ts";
 import type { SessionHost } from "./session-host.ts";
@@ -47,6 +48,8 @@ export class Session implements LinkOwner {
   #transaction: Transaction | undefined;
   #request: Request | undefined;
   #failure: Failure | undefined;
+  /** So many bytes may come before its memory is estimated again. */
+  #allowance = allowanceAt(0);
 
   /** `greeted`: a server has said what it reports with these settings, or why it can't be had. */
   constructor(start: SessionStart, greeted: Greeted) {
@@ -183,6 +186,13 @@ export class Session implements LinkOwner {
   }
 
   data(bytes: Buffer, start: number, end: number): void {
+    this.#allowance -= end - start;
+    if (this.#allowance <= 0) {
+      this.#allowance = checkMemory(this);
+      if (this.gone) {
+        return;
+      }
+    }
     this.input.data(bytes, start, end);
   }
 
@@ -197,6 +207,7 @@ export class Session implements LinkOwner {
     }
     this.to(gone);
     this.#link = deadLink;
+    this.#allowance = 0; // whatever still comes is ignored
     this.input.clear();
     this.branch.clientLeft(kind === "waiting" || kind === "greeting");
     if (hasVanished(reason)) {
@@ -205,9 +216,11 @@ export class Session implements LinkOwner {
   }
 
   estimateMemory(estimate: MemoryEstimate): void {
-    estimate.add(this.#link.queued);
-    estimate.add(2 * this.branch.settings.key.length);
-    this.input.estimateMemory(estimate);
+    if (this.#link.whole === undefined) {
+      estimate.add(this.#link.queued);
+      this.input.estimateMemory(estimate);
+    }
+    estimate.add(2 * this.branch.settings.key.length, this.branch.settings.values.size);
     this.statements.estimateMemory(estimate);
     this.#transaction?.estimateMemory(estimate);
   }

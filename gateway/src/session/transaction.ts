@@ -17,6 +17,9 @@ const does = {
   defaults: 4,
 } as const;
 
+/** Each savepoint has a map of its own. */
+const entriesOfSavepoint = 4;
+
 /** Settings may go back to earlier values with it. */
 const undoes = ({ kind }: Effect): boolean =>
   kind === "rollback-to" || kind === "rollback" || kind === "commit";
@@ -79,6 +82,13 @@ export class Transaction {
     } else if (statement !== undefined) {
       this.#portals ??= new Map();
       this.#portals.set(portal, statement);
+    }
+  }
+
+  /** The server may skip the Close, so a statement whose effects we must follow stays known. */
+  closePortal(name: string): void {
+    if (this.#portals?.get(name)?.facts.effects === null) {
+      this.#portals.delete(name);
     }
   }
 
@@ -148,6 +158,7 @@ export class Transaction {
   estimateMemory(estimate: MemoryEstimate): void {
     estimate.named(this.#portals);
     estimate.statements([this.#unnamedPortal]);
+    estimate.add(0, entriesOfSavepoint * (this.#pending?.savepoints ?? 0));
     for (const change of this.changes) {
       estimate.add(change === "reset-all" ? 0 : change.name.length + (change.value?.length ?? 0), 1);
     }

@@ -9,10 +9,12 @@ import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { messageAt } from "@quorate/wire/frontend.ts";
 import { callerMessage, noteCaller } from "../backend/client-marks.ts";
+import { maxSessionBytes } from "../backend/memory-estimate.ts";
 import type { Pool } from "../backend/pool.ts";
 import { nothingReported, type Reported, settingsOf } from "../backend/settings.ts";
 import type { SessionSpec } from "../cluster/clients.ts";
 import { leftoversStatus, restApplication, takeLeftovers } from "../session/leftovers.ts";
+import { allowanceAt, tooMuchMemory, tooMuchMemoryLine } from "../session/memory-limit.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
 import type { Link, LinkOwner } from "../transport/transport.ts";
 import { Calls } from "./calls/calls.ts";
@@ -34,6 +36,7 @@ import { aimSetting } from "./execution/descriptions.ts";
 import { FetchedIds } from "./execution/fetched-ids.ts";
 import { LastValues } from "./execution/last-values.ts";
 import { FastPath } from "./fast-path/fast-path.ts";
+import { keptBytesOf } from "./memory.ts";
 import { type MovedWhole, unpack } from "./moving.ts";
 import { answerFunction } from "./questions/functions.ts";
 import { answerProbe } from "./questions/probes.ts";
@@ -83,6 +86,8 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   /** Of functions on its shards, which are being answered. */
   #questions = 0;
   #idleTimer: NodeJS.Timeout | undefined;
+  /** So many bytes may come before its memory is estimated again. */
+  #allowance = allowanceAt(0);
 
   constructor({ shards, catalog, map, pool, link, spec, moved }: SessionParts) {
     const { clients, shared } = shards.home;
@@ -214,6 +219,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   async #next(): Promise<Buffer> {
     for (;;) {
       const bytes = await this.client.peek();
+      if (this.#allowance <= 0) {
+        this.#checkMemory();
+      }
       const leaving = this.#shards.departures?.offer(this);
       if (leaving !== undefined) {
         await leaving;
@@ -229,6 +237,21 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
         await this.client.more();
       }
     }
+  }
+
+  /** Between two messages, so that nothing is under way that could commit. What this throws ends the session. */
+  #checkMemory(): void {
+    const bytes = keptBytesOf(this.#context);
+    if (bytes > maxSessionBytes) {
+      const { database, user } = this.spec;
+      this.#shards.home.shared.log("warn", tooMuchMemoryLine, {
+        peer: this.client.link.peer,
+        database,
+        user,
+      });
+      throw failure(tooMuchMemory);
+    }
+    this.#allowance = allowanceAt(bytes);
   }
 
   /** The fast path knows no replication commands. */
@@ -499,7 +522,9 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   }
 
   data(bytes: Buffer, start: number, end: number): void {
-    const isQuick = this.#between && this.client.awaited && this.#shards.departures === undefined;
+    this.#allowance -= end - start;
+    const isQuick =
+      this.#allowance > 0 && this.#between && this.client.awaited && this.#shards.departures === undefined;
     const at = isQuick ? this.#fastPath.take(bytes, start, end) : start;
     if (at < end) {
       this.client.data(bytes, at, end);

@@ -90,7 +90,8 @@ export class NetTransport implements Transport {
 
   #adopt(link: NetLink, socket: net.Socket, accept: (link: NetLink) => LinkOwner): void {
     this.turn(() => {
-      link.start(socket, accept(link));
+      link.start(socket, undefined); // its owner may ask for its descriptor
+      link.giveTo(accept(link));
       this.peers.addSocket(socket, link);
     });
   }
@@ -198,7 +199,7 @@ export class NetLink implements ServerSideLink, Writable, Watched {
     socket.on("error", () => {});
   }
 
-  start(socket: net.Socket, owner: LinkOwner): void {
+  start(socket: net.Socket, owner: LinkOwner | undefined): void {
     this.#owner = owner;
     this.#attach(socket);
   }

@@ -8,6 +8,9 @@ import { fe, int16, int32, maxMessageBytes, maxSmallMessageBytes, zeroAt } from 
 /** This limits Parse and FunctionCall, which can be handled only when they are complete. */
 export const maxWholeMessageBytes = 64 * 1024 * 1024;
 
+/** PostgreSQL finds a statement or a portal by so many bytes of its name, and ignores the others. */
+const maxNameBytes = 63;
+
 /** By type, as in PostgreSQL, but for FunctionCall. */
 const maxLengths = new Int32Array(256).fill(maxMessageBytes);
 for (const type of [
@@ -145,13 +148,13 @@ export class FrontendReader {
     return this.type === fe.sync || this.type === fe.query || this.type === fe.functionCall;
   }
 
-  /** Names have one character for each byte. */
+  /** Names have one character for each byte that counts. */
   statement(bytes: Buffer): string {
-    return nameIn(bytes, this.statementAt, this.statementEnd);
+    return nameIn(bytes, this.statementAt, Math.min(this.statementEnd, this.statementAt + maxNameBytes));
   }
 
   portal(bytes: Buffer): string {
-    return nameIn(bytes, this.portalAt, this.portalEnd);
+    return nameIn(bytes, this.portalAt, Math.min(this.portalEnd, this.portalAt + maxNameBytes));
   }
 
   get hasUnnamedStatement(): boolean {
