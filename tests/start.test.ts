@@ -33,17 +33,11 @@ test("the first steps", async (t) => {
     t.match(said, /postgresql:\/\/app:.*http:\S+#login=/s, "a connection string and a link");
     await cluster.waitUntilWhole();
 
-    const answers: Readonly<Record<string, RegExp>> = {
-      status: /leader n1/,
-      psql: /^ +42$/m,
-      url: /^postgresql:\/\/app:/,
-      switchover: /n2 leads/,
-      node: /killed/,
-    };
-    for (const line of commandsOf("README.md", "Use")) {
-      const verb = line.split(" ")[2] ?? "";
-      t.match(await type(line, verb === "psql" ? "select 6 * 7" : ""), answers[verb] ?? /./, line);
-    }
+    const typed = await type(commandsOf("README.md", "Kill the leader").join("\n"));
+    t.match(typed, /^n1: killed$/m);
+    t.match(typed, /^ +1000 INSERT 0 1$/m, "the client got no error");
+    t.match(typed, /^1000$/m, "each insert was stored once");
+    t.match(await type("npx quorate status"), /leader n\d/);
     await cluster.waitUntilWhole();
   });
 

@@ -32,9 +32,9 @@ await t.test("the chart, in a namespace that allows only restricted pods", async
   await addBucket(lab);
 });
 
-await t.test("the YAML of the README", async (t) => {
+await t.test("the first YAML of the manual", async (t) => {
   const [, input = ""] =
-    /```yaml\n([^`]+)```/.exec(readFileSync(`${deployed}/../../README.md`, "utf8")) ?? [];
+    /```yaml\n([^`]+)```/.exec(readFileSync(`${deployed}/../../docs/kubernetes.md`, "utf8")) ?? [];
   t.equal(input.trim().split("\n").length, 12);
   await lab.kubectl("apply", "--filename=-", { input });
   await shop.ready();
