@@ -88,6 +88,13 @@ t.test("a transaction whose beginning finds no connection stores nothing", async
     const answers = [await refused(whole), await ask(client, query(insert))];
     t.same([answers, await takeRows()], [["57P03 I", "INSERT 0 1 I"], 1], "control: no block is left open");
   }
+  t.equal(await refused([parse("c", "begin"), sync()]), "57P03 I");
+  const late = [await ask(client, bind("", "c"), execute(""), sync()), await ask(client, query(insert))];
+  t.same(late, ["40001 E", "25P02 E"], "a pipeline executes the BEGIN that it couldn't prepare");
+  await client.query("rollback");
+  t.equal(await ask(client, parse("c", "begin"), bind("", "c"), execute(""), sync()), "BEGIN T");
+  await client.query("rollback");
+
   const unread = query(`begin; ${insert}; /* ${"x".repeat(5 << 20)} */`);
   t.same(
     [await refused([unread]), client.closed],
@@ -117,6 +124,64 @@ t.test("a BEGIN that is lost with its server still fails the rest of its transac
   await client.find("E");
   t.equal(await ask(client, bind("", ""), execute(""), sync()), "E", "its Execute comes after the error");
   t.same([await ask(client, query(insert)), await takeRows()], ["25P02 E", 0]);
+});
+
+t.test("a text that only the server can parse ends the session if it may have begun a block", async (t) => {
+  const { setting, client } = await connected(t);
+  await client.query("set standard_conforming_strings = off");
+  await loseWith(setting, client, "legs", query(`begin; ${insert}; select 'it\\'s'`));
+  t.same([outline(await client.until(1)), client.closed], ["57P01", true]);
+});
+
+t.test("a pipeline is answered although a statement in front of it can't be prepared any more", async (t) => {
+  const { setting, client } = await connected(t);
+  await postgres.sql("create table dropped (n int)");
+  await ask(client, parse("s", "select n from dropped"), sync());
+  await postgres.sql("drop table dropped");
+  for (const pool of setting.gateway.worker.pools.values()) {
+    setting.gateway.worker.options.transport.turn(() => pool.reconnect());
+  }
+  client.send(bind("", "s"), execute(""), sync(), query("begin"), query(`${insert}; select pg_sleep(600)`));
+  t.equal(outline(await client.until(2)), "42P01 I BEGIN T");
+  await loseIdle(setting);
+  t.same([outline(await client.until(1)), await ask(client, query(insert))], ["40001 E", "25P02 E"]);
+  await postgres.sql(
+    "select pg_terminate_backend(pid, 60000) from pg_stat_activity where wait_event = 'PgSleep'",
+  );
+});
+
+t.test("a banned query that begins a block fails that block", async (t) => {
+  const { setting, client } = await connected(t);
+  const text = `begin; ${insert}`;
+  await client.query(text);
+  await client.query("rollback");
+  const operator = await setting.gateway.client({ database: "quorate" });
+  const { rows } = await operator.query("show queries");
+  await operator.query(`ban query ${rows.find((row) => /^begin ?; insert/i.test(row.query)).fingerprint}`);
+  await operator.end();
+  for (const before of ["", "select pg_sleep(0.05)", "select pg_advisory_lock(1)"]) {
+    client.send(query(before), query(text), query(insert), query("commit"));
+    t.match(outline(await client.until(4)), /I 57000 E 25P02 E ROLLBACK I$/, before);
+  }
+  t.equal(await takeRows(), 0);
+});
+
+t.test("the time limit of a request doesn't cancel a long pipeline of short ones", async (t) => {
+  const { setting, client } = await connected(t);
+  const [session] = setting.gateway.worker.clients.values();
+  client.send(query("select pg_sleep(0.05)"), query("select pg_sleep(0.05)"), query("select pg_sleep(600)"));
+  await client.until(1);
+  await poll(() => session?.branch.server?.ledger.length === 1, {
+    what: "the last request",
+    timeoutMs: 60_000,
+  });
+  t.ok(
+    (session?.activity.requestSinceMs ?? 0) > (session?.activity.arrivedAtMs ?? 0),
+    "its time starts anew",
+  );
+  await postgres.sql(
+    "select pg_terminate_backend(pid, 60000) from pg_stat_activity where wait_event = 'PgSleep'",
+  );
 });
 
 t.test("a ROLLBACK that is lost with its server has ended the transaction", async (t) => {

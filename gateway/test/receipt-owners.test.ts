@@ -80,6 +80,17 @@ t.test("COMMIT PREPARED and ROLLBACK PREPARED get their true outcome", async (t)
     t.same(await ask(send("commit prepared 'p'"), "does not exist"), ["08006", "Z I"]);
   }
 
+  await client.query(`begin; ${insert} /* both */`);
+  const stalled = passageOf("/* both */");
+  stalled.stall();
+  client.send(query("prepare transaction 'p'"), query("commit prepared 'p'"));
+  await poll(() => stalled.sent.split("/* both */")[1]?.includes("commit prepared"), {
+    what: "the pipeline",
+    timeoutMs: 60_000,
+  });
+  stalled.lose();
+  t.equal(told(await client.until(2, 60_000)), "E40001 Z E08006 Z", "what was never prepared is rolled back");
+
   await server.sql("create role stranger login");
   await prepare();
   const stranger = await RawClient.login(gateway.port, { user: "stranger", database: "postgres" });

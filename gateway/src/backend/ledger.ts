@@ -348,6 +348,16 @@ export class Ledger {
     return false;
   }
 
+  /** A COMMIT PREPARED or a ROLLBACK PREPARED is owed an answer. */
+  get finishesPrepared(): boolean {
+    for (let index = 0; index < this.#length; index++) {
+      if (this.facts(index)?.finishesPrepared) {
+        return true;
+      }
+    }
+    return false;
+  }
+
   /** Something owed changes more than rows: settings, or whether there is a transaction. */
   get hasEffects(): boolean {
     for (let index = 0; index < this.#length; index++) {

@@ -763,6 +763,9 @@ export class Branch implements Waiter {
 
   /** The server ignores everything up to a Sync that has not been sent yet: it may be among what is kept. */
   serverSkips(): void {
+    if (this.#server?.skipping) {
+      this.session.request?.askFailed();
+    }
     if (this.session.phase.kind === "draining") {
       this.goOn();
     }
@@ -842,6 +845,11 @@ export class Branch implements Waiter {
   }
 
   afterReady(): void {
+    const server = this.#server;
+    if (server !== undefined && server.ledger.length > 0) {
+      // The time limits hold for each request and transaction of a pipeline, and not for all of it.
+      this.session.activity.requestBegins(this.session.host.nowMs(), server.status !== txIdle);
+    }
     this.finishRequest();
     this.link.whole?.answered();
   }

@@ -3,6 +3,7 @@
 import { copyBytes } from "@quorate/wire/buffer.ts";
 import { closeCompleteBytes } from "@quorate/wire/build.ts";
 import { fe, putInt32, txIdle } from "@quorate/wire/codec.ts";
+import { wireError } from "@quorate/wire/errors.ts";
 import { type FrontendMessage, target } from "@quorate/wire/frontend.ts";
 import { owed } from "../backend/ledger.ts";
 import { nextEvent, type Statement } from "../backend/statements.ts";
@@ -14,7 +15,7 @@ import { readsCurrent } from "./catch-up.ts";
 import { checkRows } from "./descriptions.ts";
 import { blocked, done, incomplete, type Outcome, sendBeginning } from "./outcome.ts";
 import { nameOnServer, unknownStatement } from "./prepare.ts";
-import { refuseBanned } from "./refuse.ts";
+import { refuse, refuseBanned } from "./refuse.ts";
 import { beginsAnew } from "./result-parts.ts";
 import { segmentReads } from "./segment.ts";
 import type { Session } from "./session.ts";
@@ -36,6 +37,17 @@ export function handleBind(session: Session, bytes: Buffer, message: FrontendMes
     if (outcome !== undefined) {
       return outcome;
     }
+  }
+  if (statement === undefined && session.statements.isFailedBegin(name)) {
+    const error = wireError(
+      "ERROR",
+      "40001",
+      "the transaction can't begin: its BEGIN has not been prepared",
+      {
+        hint: "Nothing was committed. You can repeat the transaction.",
+      },
+    );
+    return refuse(session, error, "begins");
   }
   const server = session.branch.need(session.routes && segmentReads(session, bytes, at, end));
   if (server === undefined) {
@@ -183,7 +195,7 @@ export function handleExecute(session: Session, bytes: Buffer, message: Frontend
   session.trace?.request.executes(statement);
   const { host, account } = session.branch.pool;
   const fingerprint = statement === undefined ? 0 : host.queries.beginsPrepared(account, statement);
-  const effects = facts?.effects ? facts : undefined;
+  const effects = facts?.effects || facts?.finishesPrepared ? facts : undefined;
   server.ledger.push(owed.execute, effects, statement, undefined, undefined, fingerprint);
   if (facts?.tenantSettings !== undefined) {
     server.ledger.namesTenant(transaction.boundTenant);

@@ -98,9 +98,11 @@ export class Failure {
   }
 
   effectOfStatement(name: string): Effect | undefined {
-    return this.#statements.has(name)
-      ? this.#statements.get(name)
-      : this.#session.statements.get(name)?.facts.effects?.[0];
+    const { statements } = this.#session;
+    if (this.#statements.has(name)) {
+      return this.#statements.get(name);
+    }
+    return statements.isFailedBegin(name) ? { kind: "begin" } : statements.get(name)?.facts.effects?.[0];
   }
 
   effectOfPortal(name: string): Effect | undefined {
@@ -111,6 +113,9 @@ export class Failure {
 
   noteStatement(name: string, effect: Effect | undefined): void {
     remember(this.#statements, name, effect);
+    if (effect?.kind === "begin" && this.#session.link.whole === undefined) {
+      this.#session.statements.noteFailedBegin(name);
+    }
   }
 
   notePortal(name: string, effect: Effect | undefined): void {

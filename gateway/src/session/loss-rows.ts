@@ -83,7 +83,7 @@ function answerLost(reason: string): WireError {
 
 function stillPrepared(reason: string): WireError {
   return wireError("ERROR", "08006", `the connection to the server was lost (${reason})`, {
-    detail: "The request has changed nothing, so a transaction that was prepared is still prepared.",
+    detail: "The request has changed nothing, so a transaction that was prepared before is still prepared.",
     hint: "Repeat COMMIT PREPARED or ROLLBACK PREPARED, but not the transaction.",
   });
 }

@@ -171,13 +171,17 @@ function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
   return {
     torn: server.inMessage,
     request: fateOf(branch, server),
-    tied: told || !branch.survives(server) || (phase.kind === "looking" && branch.pinning.none),
+    tied:
+      told ||
+      request?.hidesBegin === true ||
+      !branch.survives(server) ||
+      (phase.kind === "looking" && branch.pinning.none),
     transaction: server.status === txIdle ? "none" : "open",
     requests: server.ledger.countReady(),
     // A Sync that came while the server copied in was ignored: another has to come.
     unsynced: session.unsynced || server.ledger.copiesUnsynced,
     worst,
-    finishesPrepared: request?.finishesPrepared === true,
+    finishesPrepared: server.ledger.finishesPrepared,
     serversLost: request?.isSecondServer(server.usage.connectedAtMs, server.endpoint.term) === true ? 2 : 1,
     committed: committed === "unknown" ? undefined : committed,
   };
@@ -194,12 +198,15 @@ function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRo
   if (phase.kind === "restoring") {
     session.send(readyForQuery(phase.status));
   }
-  const usual = row.error?.(reason, server.lastWords?.detail);
+  const detail = server.lastWords?.detail;
+  // In a pipeline, the other requests get the error that they would get alone.
+  const usual = lossRowOf({ ...loss, finishesPrepared: false }).error?.(reason, detail);
   if (usual !== undefined) {
     const mayHaveActed = server.verdict?.committed === "nothing" && server.verdict.mayActOutside;
     const first = usual.code === "40001" && mayHaveActed ? { ...usual, hint: checkOutsideFirst } : usual;
     const errors = {
       first,
+      ofPrepared: loss.committed === "nothing" ? row.error?.(reason, detail) : undefined,
       later: loss.committed === undefined ? requestLost : first,
       rolledBack: rolledBack(reason),
     };

@@ -3,27 +3,38 @@
 import { syncBytes } from "@quorate/wire/build.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import { leavesBlockOpen, type StatementFacts } from "../facts/statement-facts.ts";
-import { blocked, done, fail, type Outcome, refused } from "./outcome.ts";
+import { blocked, done, ended, fail, type Outcome, refused } from "./outcome.ts";
+import { draining } from "./phase.ts";
 import type { Session } from "./session.ts";
 
-/** Nothing of it reaches a server unless there is a transaction that has to fail. `whole`: it is a simple query. */
-function refuse(session: Session, error: WireError, facts: StatementFacts, whole: boolean): Outcome {
+/**
+ * Nothing of it reaches a server unless there is a transaction that has to fail. `what`: a message of the extended
+ * protocol, a simple query, or one of the two that would have left a block open.
+ */
+export function refuse(session: Session, error: WireError, what: "message" | "query" | "begins"): Outcome {
   const server = session.branch.server && session.branch.need();
   if (session.phase.keeps) {
     return blocked; // what is in front of it is answered first
   }
-  if (server === undefined) {
+  if (server === undefined || (what === "begins" && server.idle && !session.unsynced)) {
     session.failRequest(error);
-    return refused;
+    session.branch.finishRequest(); // gives back a connection that has only been kept for this message
+    return session.phase.keeps ? blocked : refused;
   }
   if (server.skipping) {
     return done;
   }
-  if (whole && facts.effects?.reduce(leavesBlockOpen, false) === true) {
-    server.internal("BEGIN", () => {}); // Otherwise the statements after this query would commit one by one.
+  // An error on the server would leave the session outside of a block, where each later statement commits by itself.
+  if (what === "begins" && server.ledger.countReady() > 0 && !session.unsynced) {
+    session.to(draining);
+    return blocked;
+  }
+  if (what === "begins") {
+    session.fatal({ ...error, code: "57P01" });
+    return ended;
   }
   fail(session, server, error);
-  if (whole) {
+  if (what === "query") {
     session.ensureRequest().synced();
     server.ledger.synced();
     server.link.send(syncBytes, 0, syncBytes.length);
@@ -43,5 +54,14 @@ export function refuseBanned(
 ): Outcome | undefined {
   const { host, account } = session.branch.pool;
   const error = facts.pure ? undefined : host.queries.bans.refusal(fingerprint ^ account.mark);
-  return error && refuse(session, error, facts, whole);
+  if (error === undefined || !whole) {
+    return error && refuse(session, error, "message");
+  }
+  const { server } = session.branch;
+  const isInBlock = server?.ledger.length === 0 && server.state.isInBlock;
+  return refuse(
+    session,
+    error,
+    !isInBlock && facts.effects?.reduce(leavesBlockOpen, false) ? "begins" : "query",
+  );
 }

@@ -38,7 +38,7 @@ export class Request {
   #nature: number = nature.reads;
   /** The last one of these that it executes. */
   #border: "begin" | "rollback" | undefined;
-  #finishesPrepared = false;
+  #hidesBegin = false;
   #lost: (FirstLoss & { readonly lastMs: number }) | undefined;
   #copy: RequestCopy | undefined;
   /** -1: it can't be made again. */
@@ -62,13 +62,9 @@ export class Request {
   }
 
   /** A text is sent to be executed. */
-  executes(facts: StatementFacts): void {
-    const { nature: found, effects } = facts;
+  executes({ nature: found, effects }: StatementFacts): void {
     if (found > this.#nature) {
       this.#nature = found;
-    }
-    if (found === nature.commits && facts.finishesPrepared === true) {
-      this.#finishesPrepared = true;
     }
     if (effects === null) {
       this.#works();
@@ -90,9 +86,13 @@ export class Request {
     }
   }
 
-  /** It has a COMMIT PREPARED or a ROLLBACK PREPARED, whose transaction outlasts a lost server. */
-  get finishesPrepared(): boolean {
-    return this.#finishesPrepared;
+  /** It has a text that the gateway can't parse, and that may begin a block. */
+  get hidesBegin(): boolean {
+    return this.#hidesBegin;
+  }
+
+  mayHideBegin(): void {
+    this.#hidesBegin = true;
   }
 
   /** It leaves a transaction open: its COMMIT comes later. */
@@ -185,6 +185,11 @@ export class Request {
 
   get asksFirst(): boolean {
     return this.#asked?.first === true;
+  }
+
+  /** The server has refused to describe it, and the client has that error. */
+  askFailed(): void {
+    this.#asked = undefined;
   }
 
   /** Another server is asked. */

@@ -11,7 +11,7 @@ import { owed } from "../backend/ledger.ts";
 import { longestAnalysed } from "../facts/facts.ts";
 import { fingerprintOf, lookedAt } from "../facts/fingerprint.ts";
 import type { Known } from "../facts/patterns.ts";
-import { opaque, plainWrite } from "../facts/statement-facts.ts";
+import { opaque, plainWrite, unparsed } from "../facts/statement-facts.ts";
 import { tenantAssignmentsAt, tenantValuesOf } from "../facts/tenant-settings.ts";
 import { admit, doubt, noteOther, wantsFreshTemp } from "./admission.ts";
 import { aimText } from "./aim.ts";
@@ -32,7 +32,7 @@ import { draining, parting } from "./phase.ts";
 import { handleParse } from "./prepare.ts";
 import { refuseBanned } from "./refuse.ts";
 import type { Session } from "./session.ts";
-import { handleInFailure } from "./without-server.ts";
+import { handleInFailure, mentionsBegin } from "./without-server.ts";
 
 /** Nobody is using it. A handler may wake another session, which then needs a reader of its own. */
 let spareReader: FrontendReader | undefined;
@@ -265,7 +265,10 @@ function handleQuery(session: Session, bytes: Buffer, message: FrontendMessage):
   if (facts.signals || facts.showsProcesses) {
     aimText(session, bytes, textAt, next - 1, facts.signals);
   }
-  const effects = facts.effects === null ? undefined : facts;
+  if (facts === unparsed && mentionsBegin(bytes, textAt, next)) {
+    request.mayHideBegin();
+  }
+  const effects = facts.effects === null && facts.finishesPrepared === undefined ? undefined : facts;
   server.ledger.push(owed.query, effects, undefined, undefined, undefined, fingerprint);
   if (facts.tenantSettings !== undefined && session.link.whole?.meter === undefined) {
     server.ledger.namesTenant(tenantValuesOf(tenantAssignmentsAt(bytes, textAt, next - 1)));

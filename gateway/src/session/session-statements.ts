@@ -3,7 +3,11 @@ import type { MemoryEstimate } from "../backend/memory-estimate.ts";
 import type { Statement } from "../backend/statements.ts";
 import type { TypeIds } from "./type-ids.ts";
 
+/** A client has a few ways of beginning a transaction. */
+const maxFailedBegins = 100;
+
 export class SessionStatements {
+  #failedBegins: Set<string> | undefined;
   #named: Map<string, Statement> | undefined;
   #unnamed: Statement | undefined;
   #typeIds: TypeIds | undefined;
@@ -14,6 +18,9 @@ export class SessionStatements {
 
   /** The name stands for this statement from now on, or for none. */
   set(name: string, statement: Statement | undefined): void {
+    if (statement !== undefined) {
+      this.#failedBegins?.delete(name);
+    }
     if (name === "") {
       this.#unnamed = statement;
     } else if (statement === undefined) {
@@ -22,6 +29,15 @@ export class SessionStatements {
       this.#named ??= new Map();
       this.#named.set(name, statement);
     }
+  }
+
+  /** The gateway has failed a Parse of BEGIN under this name. A pipeline may execute it before the client knows that. */
+  noteFailedBegin(name: string): void {
+    this.#failedBegins = new Set([...(this.#failedBegins ?? []), name].slice(-maxFailedBegins));
+  }
+
+  isFailedBegin(name: string): boolean {
+    return this.#failedBegins?.has(name) === true;
   }
 
   get named(): ReadonlyMap<string, Statement> | undefined {

@@ -13,6 +13,8 @@ export type LossErrors = {
   /** For the first request that fails, and for those after it. */
   readonly first: WireError;
   readonly later: WireError;
+  /** For a request with a COMMIT PREPARED or a ROLLBACK PREPARED, if it surely has had no effect. */
+  readonly ofPrepared: WireError | undefined;
   /** For a transaction that has begun after those. */
   readonly rolledBack: WireError;
 };
@@ -36,6 +38,8 @@ export function failUnanswered(
     failure.noteTold();
   }
   let hasToldLoss = false;
+  let own: WireError | undefined;
+  const sendError = (): void => session.send(errorBytes(own ?? (hasToldLoss ? errors.later : errors.first)));
   let messages = 0;
   let hasAnswered = false;
   for (let index = 0; index < ledger.length; index++) {
@@ -44,6 +48,7 @@ export function failUnanswered(
       continue;
     }
     const facts = ledger.facts(index);
+    own ??= facts?.finishesPrepared && errors.ofPrepared;
     const isLone = kind === owed.query && messages++ === 0 && !hasFailed && facts?.effects?.length === 1;
     const begins = isLone && !failure.isInBlock ? tagOfLoneBegin(session, facts) : undefined;
     const [effect] = facts?.effects ?? [];
@@ -62,17 +67,17 @@ export function failUnanswered(
         session.send(commandComplete(begins ?? "ROLLBACK"));
       }
     } else if (!hasFailed) {
-      session.send(errorBytes(hasToldLoss ? errors.later : errors.first));
+      sendError();
       failure.noteTold(effect);
       hasToldLoss = true;
     }
     failure.synced();
     session.send(readyForQuery(statusIn(failure)));
-    [messages, hasFailed, hasAnswered] = [0, false, true];
+    [messages, hasFailed, hasAnswered, own] = [0, false, true, undefined];
   }
   if (isUnsynced && (hasFailed || hasAnswered || messages > 0)) {
     if (!hasFailed) {
-      session.send(errorBytes(hasToldLoss ? errors.later : errors.first));
+      sendError();
     }
     failure.noteTold();
     failure.skipToSync(hasFailed);

@@ -14,7 +14,7 @@ import { be, fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
 import { type FrontendMessage, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { longestAnalysed } from "../facts/facts.ts";
-import { type Effect, opaque, pins, type StatementFacts } from "../facts/statement-facts.ts";
+import { type Effect, opaque, pins, type StatementFacts, unparsed } from "../facts/statement-facts.ts";
 import { Failure } from "./failure.ts";
 import { done, ended, incomplete, type Outcome } from "./outcome.ts";
 import { parseWithoutServer } from "./prepare.ts";
@@ -120,6 +120,10 @@ export function tagOfLoneBegin({ link }: Session, facts: StatementFacts | undefi
   return effect.start === true ? "START TRANSACTION" : "BEGIN";
 }
 
+/** For a text that the gateway can't parse: one of its statements, perhaps after a comment, may begin a block. */
+export const mentionsBegin = (bytes: Buffer, start: number, end: number): boolean =>
+  /(?:^|[;\n\r/])[ \t\f\v]*(?:begin|start)\b/i.test(bytes.latin1Slice(start, end));
+
 function handleQuery(
   session: Session,
   failure: Failure,
@@ -130,8 +134,8 @@ function handleQuery(
     return incomplete;
   }
   const facts = isPartial ? opaque : session.branch.pool.host.facts.of(bytes, rest, next - 1);
-  const isUnread = (facts.pins & pins.opaque) !== 0 && facts.effects === null;
-  if (isUnread && !failure.isInBlock && (isPartial || /begin|start/i.test(bytes.latin1Slice(rest, next)))) {
+  const isUnread = facts === unparsed || ((facts.pins & pins.opaque) !== 0 && facts.effects === null);
+  if (isUnread && !failure.isInBlock && (isPartial || mentionsBegin(bytes, rest, next))) {
     session.fatal(failure.cause); // it may have begun a block
     return ended;
   }
