@@ -34,7 +34,7 @@ t.test("the sanitizer sees the addon, and would report a fault", async (t) => {
   t.match({ code, stderr }, { code: 1, stderr: /AddressSanitizer: heap-buffer-overflow/ });
 });
 
-for (const name of ["native-tls", "receives", "relay", "server-certificates"]) {
+for (const name of ["native-tls.slow", "receives.slow", "relay.slow", "server-certificates"]) {
   t.test(name, async (t) => {
     const { code, stdout, stderr } = await node(path.join(import.meta.dirname, `${name}.test.ts`));
     t.notMatch(stderr, /Sanitizer|runtime error/);
