@@ -73,15 +73,19 @@ const tableSql = `CREATE TABLE IF NOT EXISTS fleet.register (
 CREATE TABLE IF NOT EXISTS fleet.stocks (recipe jsonb NOT NULL, count int NOT NULL);
 CREATE TABLE IF NOT EXISTS fleet.dropped (
   cluster text PRIMARY KEY, name text NOT NULL, recipe jsonb NOT NULL, limits jsonb NOT NULL,
-  at timestamptz NOT NULL DEFAULT now())`;
+  at timestamptz NOT NULL DEFAULT now(), kept jsonb)`;
 
-/** Older registers lack the column. Earlier releases leave it alone. */
-const hasKeptSql = "select from pg_attribute where attrelid = 'fleet.dropped'::regclass and attname = 'kept'";
+/** Older registers lack the column. It looks first, because ALTER TABLE would wait for a lock in every command. */
+const migrationSql = `DO $$ BEGIN
+  IF to_regclass('fleet.dropped') IS NOT NULL AND NOT EXISTS (
+    SELECT FROM pg_attribute WHERE attrelid = to_regclass('fleet.dropped') AND attname = 'kept')
+  THEN ALTER TABLE fleet.dropped ADD IF NOT EXISTS kept jsonb; END IF;
+END $$`;
 
-type DroppedRow = Omit<Dropped, "kept"> & { readonly kept?: unknown };
+type DroppedRow = Omit<Dropped, "kept"> & { readonly kept: unknown };
 
 function droppedOf({ kept, ...rest }: DroppedRow): Dropped {
-  if (kept === undefined || kept === null) {
+  if (kept === null) {
     return rest;
   }
   const parsed = parseStored(formats.keptData, keptSchema, kept, "the table fleet.dropped");
@@ -164,9 +168,6 @@ export class Register {
   }
 
   async putKept(cluster: string, kept: Kept): Promise<void> {
-    if ((await this.#client.query(hasKeptSql)).rowCount === 0) {
-      await this.#client.query("alter table fleet.dropped add if not exists kept jsonb");
-    }
     const values = [cluster, stamped(formats.keptData, kept)];
     await this.#client.query("update fleet.dropped set kept = $2 where cluster = $1", values);
   }
@@ -303,6 +304,7 @@ export async function withRegister<T>(fleet: Fleet, work: (register: Register) =
       .connect();
     try {
       checkFormat(formats.fleetTables, (await client.query(fleetFormatSql)).rows[0], "the schema fleet");
+      await client.query(migrationSql);
       return await work(new Register(fleet, client));
     } catch (error) {
       throw isLost

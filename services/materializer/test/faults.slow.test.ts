@@ -57,24 +57,33 @@ async function moving(
   return { name, source, target, bench, untilProblem, slots };
 }
 
-test("a death during the copy costs one chunk", async (t) => {
-  const limits = { chunkBytes: 10_000, snapshotMs: 60_000, sessions: 1 };
-  const schema = `${table}; create function slow(k int) returns boolean language sql
+for (const isOld of [false, true]) {
+  test(`a death during the copy costs one chunk${isOld ? ", also with a ledger of release 0.1" : ""}`, async (t) => {
+    const limits = { chunkBytes: 10_000, snapshotMs: 60_000, sessions: 1 };
+    const schema = `${table}; create function slow(k int) returns boolean language sql
     return k < 1000 or current_database() like '%old' or pg_advisory_xact_lock_shared(1) is not null;
     alter table t add check (slow(k)); select pg_advisory_lock(1)`;
-  const { name, source, target, bench } = await moving(t, { limits, schema });
-  await leader.untilValue("select count(*) from pg_locks where locktype = 'advisory' and not granted", "1");
-  bench.kill();
-  const versions = "select array_agg(xmin::text order by k) as all from t where k between 2 and 800";
-  const before = (await target.query(versions)).rows[0].all;
-  t.equal(before.length, 799);
-  await source.query("update t set v = 'later' where k in (1, 1999); update t set k = -5 where k = 1998");
-  await target.query("select pg_advisory_unlock(1)");
-  bench.restart();
-  t.match(await bench.untilFollowing(name), { compared: "equal" });
-  t.same((await target.query(versions)).rows[0].all, before, "what was copied has stayed");
-  t.same(await contents(target), await contents(source));
-});
+    const { name, source, target, bench } = await moving(t, { limits, schema });
+    await leader.untilValue("select count(*) from pg_locks where locktype = 'advisory' and not granted", "1");
+    bench.kill();
+    const versions = "select array_agg(xmin::text order by k) as all from t where k between 2 and 800";
+    const before = (await target.query(versions)).rows[0].all;
+    t.equal(before.length, 799);
+    if (isOld) {
+      const withoutColumn = await target.query(
+        `update ledger set copied = (select jsonb_object_agg(key, value - 'by') from jsonb_each(copied))
+     where jsonb_path_exists(copied, '$.*.by')`,
+      );
+      t.equal(withoutColumn.rowCount, 1);
+    }
+    await source.query("update t set v = 'later' where k in (1, 1999); update t set k = -5 where k = 1998");
+    await target.query("select pg_advisory_unlock(1)");
+    bench.restart();
+    t.match(await bench.untilFollowing(name), { compared: "equal" });
+    t.same((await target.query(versions)).rows[0].all, before, "what was copied has stayed");
+    t.same(await contents(target), await contents(source));
+  });
+}
 
 test("a chunk doesn't commit before the one before it", async (t) => {
   const limits = { chunkBytes: 10_000, snapshotMs: 60_000, sessions: 2 };

@@ -22,8 +22,8 @@ export type Definition = {
   readonly key?: string;
   readonly keyInSource?: string;
   readonly shard?: ShardName;
-  /** Its tally also counts the rows by their decimals (tally.ts). A table that an earlier release has made doesn't. */
-  readonly countsScales?: true;
+  /** Its tally also counts the rows by their decimals (tally.ts). That of a table from release 0.1 doesn't. */
+  readonly countsScales: boolean;
 };
 
 export const isAggregate = ({ role }: Column): boolean => role === "count" || role === "sum";

@@ -16,7 +16,7 @@ export const addExtension = (session: pg.Client) =>
 
 export async function storedDefinition(session: pg.Client, id: string): Promise<Definition | undefined> {
   const { rowCount } = await session.query("select from pg_extension where extname = $1", [extension]);
-  const sql = "select definition from quorate.materialized where id = $1";
+  const sql = `select '{"countsScales": false}' || definition as definition from quorate.materialized where id = $1`;
   return rowCount === 0 ? undefined : (await session.query(sql, [id])).rows[0]?.definition;
 }
 

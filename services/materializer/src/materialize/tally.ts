@@ -36,7 +36,7 @@ export const valueTermsOf = ({ columns }: Definition): string[] => [
 const digitsForScale = 13;
 
 const sumsOfAnyScale = ({ columns, countsScales }: Definition): Column[] =>
-  columns.filter(({ role, type }) => countsScales === true && role === "sum" && type === "numeric");
+  columns.filter(({ role, type }) => countsScales && role === "sum" && type === "numeric");
 
 /** Expressions over a source row. Null counts as 0. */
 export const termsOf = (definition: Definition): string[] => [

@@ -1,7 +1,7 @@
 /** How far the copy of a table has come: the changes of rows beyond that bound are left out, because the copy will have them. */
 import pg from "pg";
 import type { Session } from "../server.ts";
-import type { Copied } from "./ledger.ts";
+import type { CopyEnd } from "./ledger.ts";
 import { identityOf, type Value } from "./pgoutput.ts";
 import { lost } from "./receiver.ts";
 import { Given } from "./statements.ts";
@@ -11,8 +11,8 @@ const integers = new Set([20, 21, 23]);
 const uuid = 2950;
 
 /** The column by which a copy that has begun goes on. Rows in which it is null come last. */
-export function chunkColumn(table: Table, { by }: Pick<Copied, "by">): OrderedColumn {
-  const column = table.source.ordered.find(({ name, isKey }) => (by === undefined ? isKey : name === by));
+export function chunkColumn(table: Table, { by }: CopyEnd): OrderedColumn {
+  const column = table.source.ordered.find(({ name }) => name === by);
   if (column === undefined) {
     throw lost(table, "has lost the index or the replica identity by which it was being copied");
   }

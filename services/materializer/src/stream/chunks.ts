@@ -3,6 +3,7 @@ import { randomInt } from "node:crypto";
 import pg from "pg";
 import type { Server } from "../server.ts";
 import { chunkColumn, compared } from "./bound.ts";
+import type { Copied, CopyEnd } from "./ledger.ts";
 import type { Lane } from "./stream.ts";
 import { actAs, isRewritten, type Table } from "./tables.ts";
 import type { Writer } from "./writer.ts";
@@ -10,21 +11,19 @@ import type { Writer } from "./writer.ts";
 export type Job = { readonly lane: Lane; readonly table: Table };
 
 /** The highest value of the column `by` that a chunk has. */
-type End = { readonly upTo: string; readonly by: string };
-
 export type Chunk = Job & {
   readonly writer: Writer;
   /** What follows FROM. */
   readonly rows: string;
   /** Undefined: it is the table's last one. */
-  readonly end: End | undefined;
+  readonly end: CopyEnd | undefined;
   /** Waits until the chunk before it has committed. */
   afterPrevious(): Promise<void>;
   committed(): void;
 };
 
 /** The chunk that was cut last. Its transaction holds the advisory lock. */
-type Previous = End & { readonly lock: number; readonly committed: Promise<void> };
+type Previous = CopyEnd & { readonly lock: number; readonly committed: Promise<void> };
 
 const lockSql = "select pg_catalog.pg_advisory_xact_lock($1::pg_catalog.int8)";
 
@@ -73,9 +72,9 @@ export class Chunks {
   /** Which rows follow `begun`. */
   async #rangeOf(
     table: Table,
-    begun: Partial<End> | undefined,
+    begun: Copied | CopyEnd | undefined,
     reader: pg.Client,
-  ): Promise<{ conditions: string[]; end?: End }> {
+  ): Promise<{ conditions: string[]; end?: CopyEnd }> {
     const { source } = table;
     const isLarge = source.bytes > this.#bytesEach;
     const column =

@@ -270,11 +270,8 @@ export class Copier {
     await chunk.afterPrevious();
     const before = lane.ledger.copied.get(name);
     const bytes = (before?.bytes ?? 0) + (this.#sending.get(chunk) ?? 0) + rows * rowHeaderBytes;
-    const copied = {
-      rows: (before?.rows ?? 0) + rows,
-      ...(table.filter && { bytes }),
-      ...end,
-    };
+    const size = { rows: (before?.rows ?? 0) + rows, ...(table.filter && { bytes }) };
+    const copied: Copied = end === undefined ? size : { ...size, ...end };
     await writer.finish((client) => lane.ledger.commitCopied(client, new Map([[name, copied]])));
     chunk.committed();
   }

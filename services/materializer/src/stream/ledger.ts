@@ -7,16 +7,14 @@ import { materializerErrors } from "../error-codes.ts";
 import { formatLsn, type Lsn, parseLsn } from "./lsn.ts";
 import { sqlName, type TableName } from "./plan.ts";
 
-/**
- * `upTo`: the highest value of the column `by` that is copied. Without it, the table is complete. Release 0.1 wrote no
- * `by`, and meant the key's first column. `bytes`: of the rows, if a filter has chosen them. Release 0.2 wrote none.
- */
-export type Copied = {
-  readonly rows: number;
-  readonly bytes?: number;
-  readonly upTo?: string;
-  readonly by?: string;
-};
+/** `upTo`: the highest value of the column `by` that is copied. */
+export type CopyEnd = { readonly upTo: string; readonly by: string };
+
+/** Without an end, the table is complete. `bytes`: of the rows, if a filter has chosen them. */
+export type Copied = { readonly rows: number; readonly bytes?: number } & (
+  | CopyEnd
+  | { readonly upTo?: never }
+);
 
 type Claim = { readonly id: string; readonly stream: string; readonly turn: number };
 
@@ -51,6 +49,20 @@ export class Ledger {
       ledger.#copied.set(name, part);
     }
     return ledger;
+  }
+
+  /**
+   * Release 0.1 wrote no `by`, and meant the first column of the key. `keyColumns` returns that for each source table, and
+   * is only called for such a ledger. A table that has lost its key is copied by no column, so its stream starts again.
+   */
+  async migrate(keyColumns: () => Promise<ReadonlyMap<string, string | undefined>>): Promise<void> {
+    const unnamed = [...this.#copied].filter(([, part]) => part.upTo !== undefined && !("by" in part));
+    if (unnamed.length > 0) {
+      const columns = await keyColumns();
+      for (const [name, part] of unnamed) {
+        Object.assign(part, { by: columns.get(name) ?? "" });
+      }
+    }
   }
 
   /** Transactions that commit before it are applied. Undefined: the lane hasn't begun. */

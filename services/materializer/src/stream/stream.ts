@@ -41,6 +41,18 @@ export async function openStream(
     connect(plan.source, signal),
     Promise.all(plan.lanes.map(openLane)),
   ]);
+  for (const lane of lanes) {
+    await lane.ledger.migrate(async () => {
+      const tables = await describeTables(
+        { server: plan.source, client: source },
+        lane.writer.client,
+        lane.plan,
+      );
+      return new Map(
+        tables.map(({ source: { name, ordered } }) => [name, ordered.find(({ isKey }) => isKey)?.name]),
+      );
+    });
+  }
   // The application of a foreign source doesn't use our servers yet.
   return {
     name: claim.stream,
