@@ -176,6 +176,8 @@ _PG_init(void)
 	quorate_install_report();
 	quorate_install_timing();
 	quorate_define_client_log();
+	quorate_define_startup();
+	quorate_install_foreign_state();
 	shard_define_settings();
 	shard_define_one_shard();
 	shard_define_probes();

@@ -11,7 +11,7 @@ for (const transport of ["native", "net"]) {
   t.test(`${transport}: others have their turns, and answers that aren't read aren't made`, async (t) => {
     const gateway = await startTestGateway(
       { host: "127.0.0.1", port: 1 },
-      { transport, admin: { users: ["postgres"], viewers: ["watcher"] } },
+      { transport, admin: { users: ["watcher"] } },
     );
     t.teardown(() => gateway.close());
     const options = gateway.worker.options as { everywhere: typeof gateway.worker.options.everywhere };

@@ -93,9 +93,9 @@ t.test("what can't be told from the text is probed", async (t) => {
 t.test("pins and prepared statements by name", async (t) => {
   t.equal(factsOf("select lastval()").pins, pins.sequence);
   t.equal(factsOf("select setseed(0.5)").pins, pins.seed);
-  t.equal(factsOf("load 'x'").pins, pins.load);
-  t.equal(factsOf("select * from hypopg_create_index($1)").pins, pins.hypothetical);
-  t.equal(factsOf("select extensions.hypopg_hide_index(1)").pins, pins.hypothetical);
+  t.equal(factsOf("load 'x'").pins, pins.lasting);
+  t.equal(factsOf("select * from hypopg_create_index($1)").pins, pins.lasting);
+  t.equal(factsOf("select extensions.hypopg_hide_index(1)").pins, pins.lasting);
   for (const sql of [
     "set temp_buffers = 100",
     "set local temp_buffers = 100",

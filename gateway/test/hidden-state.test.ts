@@ -132,7 +132,8 @@ t.test("a plan with a setting that an immutable function has read serves no othe
   const tenantsSeen = async (condition: string) => {
     const seen: unknown[] = [];
     for (const client of [clients.a, clients.a, clients.b, clients.a]) {
-      const { rows } = await client.query(`select tenant from owned where ${condition} and $1`, [true]);
+      const text = `select tenant from owned where ${condition} and $1`;
+      const { rows } = await client.query({ name: condition.slice(0, 40), text, values: [true] });
       seen.push(...rows.map(({ tenant }) => tenant));
     }
     return seen.join("");
@@ -259,7 +260,7 @@ t.test("replication origins and temporary slots end with their client", async (t
     await untilNoneIn("pg_replication_slots where slot_name = 'hidden'");
     const first = await one.client({ database: "pooled" });
     await first.query(kind.startsWith("begin") ? kind : `insert into hits values ('${kind}')`);
-    t.same(pinReasons(sessionOf(one).branch.pinning.pins), ["replication"], kind);
+    t.same(pinReasons(sessionOf(one).branch.pinning.pins), ["state in the server process"], kind);
     await first.end();
     const second = await one.client({ database: "pooled" });
     t.same((await second.query(isThere)).rows, [{ origin: false, slot: false }], kind);

@@ -293,7 +293,7 @@ t.test("who may only look at the console's tables commands nothing", async (t) =
   t.teardown(() => open.close());
   const known = await open.client();
   const alice = await open.client({ user: "alice", database: "quorate" });
-  t.equal((await alice.query("show pools")).rows.length, 1);
+  t.same((await alice.query("show pools")).rows, [], "the only pool is another role's");
   for (const command of ["pause", "shutdown", "reload", "kill client 1", "show pools; pause"]) {
     await t.rejects(alice.query(command), { code: "42501" }, command);
   }

@@ -43,7 +43,7 @@ t.test(
     const pool = new Pool({ host, database: "db", user: "user", keys: undefined, limits });
     const leader = { node: "n1", term: 1, host: "127.0.0.1", port: 5432 };
     pool.follow({ leader, holding: false, followers: [] });
-    const gone = { settings: noSettings, own: false } as unknown as Waiter;
+    const gone = { settings: noSettings, startup: noSettings, own: false } as unknown as Waiter;
     pool.acquire(gone);
     pool.forget(gone);
     const [server] = made as [Connection];
@@ -53,6 +53,7 @@ t.test(
     server.state.setSettings(settingsOf(new Map([["search_path", "other"]])));
     const client = {
       settings: settingsOf(new Map([["work_mem", "nonsense"]])),
+      startup: noSettings,
       own: false,
       granted() {},
       refused: (refusal: { message: string }) => refusals.push(refusal.message),
@@ -145,7 +146,13 @@ t.test("a connection whose client read too slowly is read again for the next one
   const pool = new Pool({ ...start, host, limits: limitsFor(config, "db", "user") });
   const leader = { node: "n1", term: 1, host: "127.0.0.1", port: 5432 };
   pool.follow({ leader, holding: false, followers: [] });
-  const slow = { settings: noSettings, own: false, granted() {}, link: { queued: 1e9, send() {} } };
+  const slow = {
+    settings: noSettings,
+    startup: noSettings,
+    own: false,
+    granted() {},
+    link: { queued: 1e9, send() {} },
+  };
   pool.acquire(slow as unknown as Waiter);
   const [server] = made as [Connection];
   server.data(ready, 0, ready.length);

@@ -37,7 +37,10 @@ const errorOf = async (run: Promise<unknown>): Promise<Partial<pg.DatabaseError>
 };
 
 async function start(test: Test) {
-  const gateway = await startTestGateway(server, { pool: { size: 4 }, admin: { viewers: ["viewer"] } });
+  const gateway = await startTestGateway(server, {
+    pool: { size: 4 },
+    admin: { viewers: ["viewer", "trusted"] },
+  });
   test.teardown(() => gateway.close());
   const operator = await gateway.client({ database: "quorate" });
   test.teardown(() => operator.end());
@@ -304,6 +307,28 @@ t.test("only operators may stop queries", async (t) => {
     t.match(await errorOf(viewer.query(command)), { code: "42501" });
   }
   await viewer.end();
+});
+
+t.test("a viewer sees only its own sessions and queries", async (t) => {
+  const { gateway, operator } = await start(t);
+  await postgres.sql("create role trusted login");
+  const [own, other] = [await gateway.client({ user: "trusted" }), await gateway.client()];
+  const viewer = await gateway.client({ user: "trusted", database: "quorate" });
+  t.teardown(() => Promise.all([own, other, viewer].map((each) => each.end())));
+  await own.query("select 1 as own_name");
+  await other.query("select 1 as secret_name");
+  for (const { fingerprint, query } of (await operator.query("show queries")).rows) {
+    await (/_name/.test(query) && operator.query(`ban query ${fingerprint}`));
+  }
+  for (const what of ["sessions", "clients", "servers", "pools", "queries", "bans", "clients for postgres"]) {
+    const shownTo = async (client: typeof viewer) =>
+      JSON.stringify((await client.query(`show ${what}`)).rows);
+    const ofOthers = /secret_name|"(user|banned_by)":"postgres"/;
+    t.match(await shownTo(operator), ofOthers, `an administrator's ${what}`);
+    t.notMatch(await shownTo(viewer), ofOthers, what);
+    t.match(await shownTo(viewer), /own_name|"user":"trusted"/, what);
+  }
+  t.match(await errorOf(viewer.query("show config")), { code: "42501" });
 });
 
 t.test("what BAN understands", (t) => {

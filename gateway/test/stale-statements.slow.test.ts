@@ -5,6 +5,8 @@ import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import t from "tap";
+import { Statement } from "../src/backend/statements.ts";
+import type { Session } from "../src/session/session.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, type Received, wire } from "./lib/raw-client.ts";
 import { answerOf, extended, unsynced } from "./lib/scene.ts";
@@ -15,6 +17,12 @@ const gateway = await startTestGateway({ host: "127.0.0.1", port: postgres.port 
 t.teardown(() => gateway.close());
 const login = () => RawClient.login(gateway.port, { user: "postgres", database: "postgres" });
 const text = "select x from thing";
+
+function forgetDescriptions({ statements }: Session): void {
+  for (const [name, { text, parseKey }] of statements.named ?? []) {
+    statements.set(name, new Statement(text, parseKey));
+  }
+}
 
 const types = (received: readonly Received[]): string => received.map(({ type }) => type).join(" ");
 
@@ -165,9 +173,7 @@ t.test("rows of other types than the client was told of are never sent", async (
   await shape("text");
   two.worker.pools.get("postgres\0postgres")?.reconnect();
   for (const each of two.worker.clients.values()) {
-    for (const statement of each.statements.named?.values() ?? []) {
-      statement.rows = undefined;
-    }
+    forgetDescriptions(each);
   }
   t.equal(
     await elsewhere(...run("known")),
@@ -232,9 +238,7 @@ t.test("parameters have the types that the client was told of", async (t) => {
   );
   await anew("real");
   for (const client of one.worker.clients.values()) {
-    for (const statement of client.statements.named?.values() ?? []) {
-      statement.types = undefined;
-    }
+    forgetDescriptions(client);
   }
   t.equal(await ask(pooled, bindInt("more", 42), wire.execute("")), "2 C Z");
   t.not(

@@ -4,6 +4,8 @@
  *	  What a client is told about its session, and when it counts as lost.
  *
  *	report.c		Tell a client what its last transaction did to its session.
+ *	startup.c		Give a pooled session the startup parameters of its present client.
+ *	foreign_state.c	Notice code that may keep state where PostgreSQL can't see it.
  *	outcome.c		Say what is left of a request whose session is ended from outside.
  *	receipts.c		Put a request's answer into the log, in front of its commit record.
  *	lost_requests.c	Tell a gateway what its lost connections have committed.
@@ -38,8 +40,17 @@ extern void quorate_note_read(void);
 extern void quorate_note_function(Oid function);
 extern void quorate_note_utility(Node *statement);
 extern void quorate_note_listen(void);
+extern void quorate_note_lasting_state(void);
+extern void quorate_report_lasting_state(void);
 extern void quorate_report_held(bool is_held);
 extern void quorate_note_write(PlannedStmt *plan);
+
+/* startup.c */
+extern void quorate_define_startup(void);
+extern bool quorate_take_startup(Node *statement);
+
+/* foreign_state.c */
+extern void quorate_install_foreign_state(void);
 
 /* client_log.c */
 extern void quorate_define_client_log(void);

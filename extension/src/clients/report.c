@@ -18,8 +18,10 @@
  *		setting behind, by whatever means: then it's worth to look at
  *		quorate.session_settings().  The same for what no setting shows:
  *		temporary objects, session advisory locks, LISTEN, prepared statements,
- *		cursors with hold.  "replication" instead of a number: a replication
- *		origin or a temporary slot, which go only with the connection.
+ *		cursors with hold.  "replication" instead of a number: state that
+ *		goes only with the connection, such as a replication origin, a temporary
+ *		slot, a seed or what foreign_state.c finds.  "deallocated": the prepared
+ *		statements are gone.
  *	quorate.sequence_values		on from the first transaction that may have drawn
  *		from a sequence until DISCARD SEQUENCES: currval() and lastval() have
  *		something to show, which is not for the next client.
@@ -88,6 +90,9 @@ static uint64 seen_changes = 0;
 
 /* Something has run that leaves behind what nothing can undo. */
 static bool left_for_good = false;
+
+/* Its source shows that a seed was set, by whatever means. */
+static struct config_generic *seed = NULL;
 
 /* This transaction may have drawn from a sequence, or set one. */
 static bool has_drawn = false;
@@ -254,6 +259,7 @@ quorate_note_function(Oid function)
 		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT4_INT4:
 			left_behind = true;
 			break;
+		case F_SETSEED:
 		case F_PG_REPLICATION_ORIGIN_SESSION_SETUP:
 		case F_PG_CREATE_PHYSICAL_REPLICATION_SLOT:
 		case F_PG_CREATE_LOGICAL_REPLICATION_SLOT:
@@ -317,6 +323,17 @@ quorate_note_write(PlannedStmt *plan)
 	}
 }
 
+static bool
+is_plpgsql(DoStmt *block)
+{
+	foreach_node(DefElem, option, block->args)
+	{
+		if (strcmp(option->defname, "language") == 0)
+			return strcmp(strVal(option->arg), "plpgsql") == 0;
+	}
+	return true;
+}
+
 /* The same for a utility statement. */
 void
 quorate_note_utility(Node *statement)
@@ -325,6 +342,10 @@ quorate_note_utility(Node *statement)
 		(IsA(statement, DeclareCursorStmt) &&
 		 (castNode(DeclareCursorStmt, statement)->options & CURSOR_OPT_HOLD) != 0))
 		left_behind = true;
+	else if (IsA(statement, LoadStmt) || (IsA(statement, DoStmt) && !is_plpgsql(castNode(DoStmt, statement))))
+		left_for_good = true;
+	else if (IsA(statement, DeallocateStmt) && castNode(DeallocateStmt, statement)->isall && report_settings)
+		tell(SETTINGS_CHANGES, "deallocated");
 	else if (IsA(statement, AlterTableStmt) ||
 			 (IsA(statement, CopyStmt) && castNode(CopyStmt, statement)->is_from))
 		has_drawn = true;		/* perhaps for an identity column */
@@ -341,12 +362,26 @@ quorate_note_listen(void)
 	left_behind = true;
 }
 
+/* The session gets state that nothing can undo.  Its gateway is told at the end of the transaction. */
+void
+quorate_note_lasting_state(void)
+{
+	left_for_good = true;
+}
+
+/* The same at once. */
+void
+quorate_report_lasting_state(void)
+{
+	tell(SETTINGS_CHANGES, "replication");
+}
+
 /* What outlives a rollback, too.  A parameter would go back with it. */
 static void
 report_what_stays(void)
 {
-	if (report_settings && left_for_good)
-		tell(SETTINGS_CHANGES, "replication");
+	if (report_settings && (left_for_good || seed->source == PGC_S_SESSION))
+		quorate_report_lasting_state();
 	if (report_settings && has_drawn && !sequence_values)
 	{
 		tell(SEQUENCE_VALUES, "on");
@@ -550,5 +585,6 @@ quorate_install_report(void)
 							 &pool_mode, 0, pool_modes,
 							 PGC_BACKEND, GUC_NOT_IN_SAMPLE,
 							 NULL, NULL, NULL);
+	seed = find_option("seed", false, false, ERROR);
 	RegisterXactCallback(report_after_transaction, NULL);
 }

@@ -465,8 +465,9 @@ run_guarded_utility(UTILITY_PARAMETERS)
 	bool		ends_or_begins = IsA(plan->utilityStmt, TransactionStmt);
 	bool		is_control = ends_or_begins || IsA(plan->utilityStmt, VariableSetStmt);
 
-	/* This order comes between a client's transactions, so it is neither held nor noted. */
-	if (is_control && context == PROCESS_UTILITY_TOPLEVEL && shard_take_earlier_commits(plan->utilityStmt))
+	/* These orders come between a client's transactions, so they are neither held nor noted. */
+	if (is_control && context == PROCESS_UTILITY_TOPLEVEL &&
+		(shard_take_earlier_commits(plan->utilityStmt) || quorate_take_startup(plan->utilityStmt)))
 		return;
 	quorate_before_utility(plan->utilityStmt);
 	if (unlikely(shard_gateway_key_hash[0] != '\0'))

@@ -17,6 +17,7 @@ import { latencyRows } from "./merge.ts";
 import { killQuery, runningOf, showBans, showQueries } from "./query-commands.ts";
 import { showSessions, signalSessions } from "./sessions.ts";
 import { takeUsage } from "./usage-report.ts";
+import { seenBy } from "./viewers.ts";
 
 const shows: Record<string, (worker: AdminHost) => Table> = {
   POOLS: showPools,
@@ -60,7 +61,8 @@ export function runCommand(worker: AdminHost, words: readonly string[]): Table {
       if (handler === undefined) {
         throw new Error(`there is no SHOW ${words[1] ?? ""}`);
       }
-      return handler(worker);
+      // The console names the role if it is only a viewer.
+      return third === "FOR" ? seenBy(worker, words[3] ?? "", handler(worker)) : handler(worker);
     }
     case "PAUSE":
     case "RESUME":

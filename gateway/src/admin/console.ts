@@ -126,16 +126,23 @@ export class AdminSession implements LinkOwner {
       if (words.length === 0) {
         continue;
       }
-      if (this.#onlyLooks && words[0]?.toUpperCase() !== "SHOW") {
+      const [verb = "", what = ""] = words;
+      // The configuration names other roles, and the addresses that they may come from.
+      if (this.#onlyLooks && (verb.toUpperCase() !== "SHOW" || what.toUpperCase() === "CONFIG")) {
         const hint =
           this.#worker.config.home === undefined
             ? "Log in as a role in admin.users. To add one, edit the gateway's configuration and send it SIGHUP."
             : "Log in as a role in admin.users. To add one, set pooler.admin in the node's sidecar.json, and restart the node's service.";
-        this.#send(errorBytes(wireError("ERROR", "42501", "this user may only use SHOW", { hint })));
+        this.#send(
+          errorBytes(
+            wireError("ERROR", "42501", "this user may only use SHOW, and not SHOW CONFIG", { hint }),
+          ),
+        );
         break;
       }
       this.#busy = true;
-      void carryOut(this.#worker, words, this.#operator).then((result) =>
+      const command = this.#onlyLooks ? [verb, what, "FOR", this.#operator.name] : words;
+      void carryOut(this.#worker, command, this.#operator).then((result) =>
         this.#nextTurn(() => {
           this.#busy = false;
           if (this.#answer(result)) {

@@ -22,6 +22,7 @@ export class Account {
   #keys: Secret | undefined;
   #keysReadAtMs = Number.NEGATIVE_INFINITY;
   #identity: string | undefined;
+  #defaults: string | undefined;
   #mayBeSuperuser = true;
   #clients = 0;
   #wasUsed = false;
@@ -73,8 +74,20 @@ export class Account {
     return identity === undefined || this.#identity === undefined || identity === this.#identity;
   }
 
-  learn(identity: string | undefined): void {
+  learn(identity: string | undefined, defaults?: string): void {
     this.#identity ??= identity;
+    this.#defaults ??= defaults;
+  }
+
+  /** A login has found this digest of what sessions begin with. Returns true if the pool's connections have another. */
+  takeDefaults(defaults: string): boolean {
+    const before = this.#defaults ?? defaults;
+    this.#defaults = defaults;
+    return before !== defaults;
+  }
+
+  forgetDefaults(): void {
+    this.#defaults = undefined;
   }
 
   /** False if the role was no superuser at its last login. An older server connection may still report that it is. */

@@ -1,6 +1,9 @@
 /** The age of a connection, its last client, how often and when it was used. */
 import type { Holder } from "./holder.ts";
 
+/** Where each client has drawn from a sequence last. */
+const lastDraws = new WeakMap<Holder, ConnectionUsage>();
+
 export class ConnectionUsage {
   readonly #connectedAtMs: number;
   #isExpired = false;
@@ -65,7 +68,16 @@ export class ConnectionUsage {
 
   /** The holder has drawn from a sequence, or may have: `currval` and `lastval` show that from now on. */
   draws(): void {
-    this.#drawer = this.#last;
+    const holder = this.#last;
+    if (holder === undefined || this.#drawer === holder) {
+      return;
+    }
+    const before = lastDraws.get(holder);
+    if (before !== undefined && before.#drawer === holder) {
+      before.disownDraws(); // its values there are no longer its latest
+    }
+    lastDraws.set(holder, this);
+    this.#drawer = holder;
   }
 
   get showsOwnDraws(): boolean {

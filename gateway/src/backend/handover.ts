@@ -1,11 +1,11 @@
-/** Returns a free connection to a client that waits. First the connection gets the client's settings. */
+/** Returns a free connection to a client that waits. First the connection gets the client's startup parameters and settings. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
 import { lacksMark, markSql } from "./client-marks.ts";
 import type { Connection } from "./connection.ts";
 import { secondLoss } from "./losses.ts";
 import type { Queues } from "./queues.ts";
-import { noSettings, type Settings, settingsChangeSql } from "./settings.ts";
+import { type Settings, settingsChangeSql, startupSql, withStartup } from "./settings.ts";
 import type { Place, Waiter } from "./waiters.ts";
 
 export interface HandoverHost {
@@ -15,6 +15,8 @@ export interface HandoverHost {
   release(server: Connection): void;
   /** The client needs another connection. */
   waitAgain(place: Place): void;
+  /** It needs one that is opened with its startup parameters. This server is idle again. */
+  needsOther(place: Place, server: Connection): void;
   /** This server was lost over its settings. True: it gets no other. */
   givesUp(place: Place, server: Connection): boolean;
 }
@@ -34,7 +36,12 @@ export class Handover {
 
   /** Nothing has to be sent to the server before the client gets it. */
   fits(server: Connection, client: Waiter): boolean {
-    return server.state.settings.same(client.settings) && !this.#needsMark(server, client);
+    const { state } = server;
+    return (
+      state.settings.same(client.settings) &&
+      state.startup.same(startupOn(server, client)) &&
+      !this.#needsMark(server, client)
+    );
   }
 
   /** The server has the client's settings. */
@@ -47,14 +54,23 @@ export class Handover {
   begin(server: Connection, place: Place): void {
     const { client } = place;
     const { settings } = client;
+    const { state } = server;
+    if (!state.suits(client.startup)) {
+      this.#host.needsOther(place, server);
+      return;
+    }
     if (server.state.usedTemp && !sameTempBuffers(server.state.settings, settings)) {
       server.dismiss(); // its process can't have more or less of them any more
       this.#host.waitAgain(place);
       return;
     }
     const mark = this.#needsMark(server, client) ? markSql(server, client) : "";
-    const change = settingsChangeSql(server.state.settings, settings);
-    const sql = mark !== "" && change !== "" ? `${mark};${change}` : mark + change;
+    const startup = startupOn(server, client);
+    const starts = !state.startup.same(startup);
+    const from = starts ? withStartup(state.settings, state.startup, startup) : state.settings;
+    const sql = [mark, starts && startupSql(startup), settingsChangeSql(from, settings)]
+      .filter(Boolean)
+      .join(";");
     if (sql === "") {
       this.attach(server, client);
       client.granted(server);
@@ -63,6 +79,9 @@ export class Handover {
     this.#queues.serve(place);
     server.internal(sql, (result) => {
       const waits = this.#queues.served(place);
+      if (starts && result.error === undefined) {
+        state.started(startup, settings);
+      }
       if (server.phase === "closed") {
         if (waits && this.#host.givesUp(place, server)) {
           client.refused(secondLoss, undefined);
@@ -70,7 +89,7 @@ export class Handover {
           this.#host.waitAgain(place);
         }
       } else if (result.error !== undefined) {
-        this.#refused(server, result.error, waits ? place : undefined, mark !== "");
+        this.#refused(server, result.error, waits ? place : undefined, mark !== "" || starts);
       } else if (waits) {
         this.attach(server, client);
         client.granted(server);
@@ -81,10 +100,15 @@ export class Handover {
     });
   }
 
-  /** All changes are one implicit transaction: nothing has been set. But nobody knows whether a mark has arrived. */
-  #refused(server: Connection, error: WireError, place: Place | undefined, hadMark: boolean): void {
-    const clean = server.state.settings.same(noSettings);
-    if (clean && !hadMark) {
+  /**
+   * All changes are one implicit transaction, so no setting has changed. `isUnsure`: nobody knows whether a mark or
+   * startup parameters have arrived, which no rollback takes back.
+   */
+  #refused(server: Connection, error: WireError, place: Place | undefined, isUnsure: boolean): void {
+    const { settings, startup } = server.state;
+    const timesOut = error.code === "57014" && startup.values.has("statement_timeout");
+    const clean = settings.same(startup) && !(timesOut && server.state.takesStartup);
+    if (clean && !isUnsure) {
       this.#host.release(server);
     } else {
       server.close("its settings could not be changed");
@@ -96,6 +120,10 @@ export class Handover {
     }
   }
 }
+
+/** The reset values that this server must have for this client. */
+const startupOn = ({ state }: Connection, { startup }: Waiter): Settings =>
+  state.takesStartup ? startup.forServer : startup.forLogin;
 
 const sameTempBuffers = (left: Settings, right: Settings): boolean =>
   left.values.get("temp_buffers") === right.values.get("temp_buffers");

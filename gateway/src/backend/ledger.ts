@@ -284,6 +284,19 @@ export class Ledger {
     return -1;
   }
 
+  /** Those of these named statements whose Parse has not been answered yet. */
+  namesOwed(named: ReadonlyMap<string, Statement> | undefined): Map<string, Statement> | undefined {
+    const found = new Map<string, Statement>();
+    for (let index = 0; index < this.#length; index++) {
+      const name = this.name(index) ?? "";
+      const statement = named?.get(name);
+      if (statement !== undefined && this.kind(index) === owed.parse) {
+        found.set(name, statement);
+      }
+    }
+    return found.size === 0 ? undefined : found;
+  }
+
   /** Identifies the entry that is pushed next. */
   get nextPosition(): number {
     return this.#pushed + 1;

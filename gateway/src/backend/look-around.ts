@@ -14,6 +14,10 @@ export type DatabaseTraits = {
   readonly loginTriggers: boolean;
   /** The oids of its role and its database: names may be given to others. */
   readonly identity: string | undefined;
+  /** See `defaultsSql`. */
+  readonly defaults?: string | undefined;
+  /** The server takes startup parameters after the login. */
+  readonly takesStartup?: boolean;
   /** The database is being imported: another server may serve it. */
   readonly isImport: boolean;
   /** It has been switched, so this one does. */
@@ -83,13 +87,15 @@ function lookAtDatabase(server: Connection, done: Done, sql: string): void {
       }
       return;
     }
-    const [extension, loginTriggers, identity, serves] = result.rows[0] ?? [];
+    const [extension, loginTriggers, identity, serves, startup, defaults] = result.rows[0] ?? [];
     const hasExtension = extension === "t";
     done({
       hasExtension,
       listsSettings: server.login.reportsSettings && hasExtension,
       loginTriggers: loginTriggers === "true",
       identity: isOurs ? (identity ?? undefined) : undefined,
+      defaults: isOurs ? (defaults ?? undefined) : undefined,
+      takesStartup: startup === "on" && server.login.reportsSettings,
       isImport: isOurs && serves != null,
       servesImport: serves === "new",
       guide: result.rows[1]?.[0] ?? undefined,

@@ -11,6 +11,7 @@ export abstract class OwnWaiter implements Waiter {
   readonly gone = false;
   readonly processId = 0;
   readonly settings: Settings = noSettings;
+  readonly startup: Settings = noSettings;
   readonly reported = nothingReported;
   readonly own = false;
 

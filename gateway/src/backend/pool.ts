@@ -22,7 +22,8 @@ import type { PoolHost, PoolLimits, PoolStart } from "./pool-host.ts";
 import { forsakenMs, lastWordsMs, lockedOutWaitMs, lonelyMs, retryMs } from "./pool-times.ts";
 import { Queues } from "./queues.ts";
 import type { Finding, LostRequests } from "./receipts.ts";
-import { hopelessLogin, poolStartup, ServerLogin } from "./server-login.ts";
+import { hopelessLogin, poolStartup, refusesParameter, ServerLogin } from "./server-login.ts";
+import { noSettings, type Settings } from "./settings.ts";
 import { Target } from "./target.ts";
 import { waitedTooLong } from "./waited-too-long.ts";
 import type { Place, Waiter } from "./waiters.ts";
@@ -56,6 +57,11 @@ export class Pool implements ConnectionOwner {
       waitAgain: (place) => {
         this.#queues.addFirst(place);
         this.serve();
+      },
+      needsOther: (place, server) => {
+        this.#queues.addForLogin(place);
+        this.#connections.rest(server);
+        this.openMore();
       },
       givesUp: (place, server) => this.#givesUp(place, server),
     });
@@ -178,6 +184,9 @@ export class Pool implements ConnectionOwner {
     } else {
       this.#connections.rest(server);
     }
+    if (this.#queues.countForNew > 0 && !server.state.takesStartup) {
+      this.openMore();
+    }
   }
 
   /** Nothing takes its place. */
@@ -198,7 +207,8 @@ export class Pool implements ConnectionOwner {
   }
 
   /** Another one may take its place. */
-  #whyUsedUp({ usage }: Connection, nowMs: number): string | undefined {
+  #whyUsedUp(server: Connection, nowMs: number): string | undefined {
+    const { usage } = server;
     const { serverLifetimeMs } = this.#limits;
     const tooMany = this.#room < 0 && !this.#queues.overdue(nowMs);
     const isOld = nowMs - usage.connectedAtMs > serverLifetimeMs && this.#refusal === undefined;
@@ -206,7 +216,7 @@ export class Pool implements ConnectionOwner {
       return "lifetime over";
     }
     const makesRoom = usage.turns > 0 && this.#lacksNew() && this.#queues.newIsFirst(nowMs);
-    return makesRoom ? wantedNew : undefined;
+    return makesRoom && !this.#queues.servesForNew(server) ? wantedNew : undefined;
   }
 
   /** The role's password has changed, and nobody has logged in since. So open connections can't be replaced. */
@@ -242,10 +252,22 @@ export class Pool implements ConnectionOwner {
       const role = this.node !== undefined ? "follower" : endpoint.term > 0 ? "leader" : "any";
       const login = new ServerLogin(keys, role, secretFor(keys, host, endpoint), endpoint.refusal);
       const server = new Connection(host.nextServerId(), this, login, endpoint, host.nowMs());
+      server.state.started(this.#nextLogin());
       this.#connections.add(server);
       server.begins(host.connect(server));
     }
     this.#asker.askIfNeeded(host);
+  }
+
+  /** The startup parameters of the next connection. It needs none if its server takes them later. */
+  #nextLogin(): Settings {
+    if (this.known.traits.takesStartup !== false) {
+      return noSettings;
+    }
+    const coming = [...this.servers].filter(
+      ({ phase, ledger, usage }) => phase === "login" || (usage.turns === 0 && ledger.length > 0),
+    );
+    return this.#queues.nextLogin(coming.map(({ state }) => state.startup));
   }
 
   /** Closes all idle connections, and makes the others end with their transaction (RECONNECT). */
@@ -303,8 +325,8 @@ export class Pool implements ConnectionOwner {
 
   // --- for its connections
 
-  startup({ login }: Connection): Buffer {
-    return poolStartup(this.host, this.account, this.endpoint, login.keys);
+  startup({ login, state }: Connection): Buffer {
+    return poolStartup(this.host, this.account, this.endpoint, login.keys, state.startup);
   }
 
   clientOf(processId: number): number {
@@ -326,7 +348,10 @@ export class Pool implements ConnectionOwner {
       if (!this.belongsTo(found.identity)) {
         this.end();
       }
-      this.account.learn(found.identity);
+      this.account.learn(found.identity, found.defaults);
+      if (found.takesStartup) {
+        server.state.mayTakeStartup();
+      }
       if (found.isImport || found.guide !== undefined) {
         this.host.imports.found(this, found.guide);
       }
@@ -343,6 +368,12 @@ export class Pool implements ConnectionOwner {
   serverFailed(server: Connection, error: WireError, raw: Buffer | undefined): void {
     this.#connections.connected();
     this.#connections.remove(server);
+    const { startup } = server.state;
+    if (startup.values.size > 0 && refusesParameter.test(error.code)) {
+      this.#queues.refuseIf(({ client }) => client.startup.forLogin.same(startup), error, raw);
+      this.openMore();
+      return;
+    }
     if (hopelessLogin.test(error.code)) {
       const old =
         server.endpoint.foreign && this.host.imports.explainRefusedLogin(error, server, this.account.user);

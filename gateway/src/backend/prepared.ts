@@ -10,6 +10,8 @@ const maxStatements = 500;
 /** Of their texts, which stay in memory after their clients have closed them. */
 const maxBytes = 32 * 1024 * 1024;
 const none: readonly Statement[] = [];
+/** No rows have this shape. */
+const noRows = 0;
 
 export class Copy {
   /** The statement for which it was prepared. */
@@ -19,31 +21,56 @@ export class Copy {
   /** Of its Parse in the connection's ledger. */
   readonly position: number;
   /** 0: it can't be used, but something may be there under its name. */
-  parsedAt = nextEvent();
+  #parsedAt = nextEvent();
   /** 0: it has no plan yet. */
-  boundAt = 0;
-  /** The shape of its rows, once the server has described it. */
-  rows: number | undefined;
-  types: Buffer | undefined;
-  /** Its client waits for that description. */
-  isAwaited = false;
+  #boundAt = 0;
+  #rows: number | undefined;
+  #isAwaited = false;
 
   constructor(statement: Statement, isShared: boolean, position: number) {
     this.statement = statement;
     this.isShared = isShared;
     this.position = position;
-    this.types = statement.types;
   }
 
   serves(statement: Statement): boolean {
-    const { types } = statement;
+    const [own, wanted] = [this.statement.types, statement.types];
     return (
-      this.parsedAt > statement.parsedAt &&
-      (this.boundAt === 0 || this.boundAt > statement.boundAt) &&
+      this.#parsedAt > statement.parsedAt &&
+      (this.#boundAt === 0 || this.#boundAt > statement.boundAt) &&
       (this.statement === statement ||
-        (this.isShared &&
-          (types === this.types || (types !== undefined && this.types?.equals(types) === true))))
+        (this.isShared && (own === wanted || (wanted !== undefined && own?.equals(wanted) === true))))
     );
+  }
+
+  invalidate(): void {
+    this.#parsedAt = 0;
+  }
+
+  noteBind(): void {
+    this.#boundAt ||= nextEvent();
+  }
+
+  /** The shape of its rows, once the server has described it. */
+  get rows(): number | undefined {
+    return this.#rows;
+  }
+
+  /** Its client waits for that description. */
+  get isAwaited(): boolean {
+    return this.#isAwaited;
+  }
+
+  await(): void {
+    this.#isAwaited = true;
+  }
+
+  /** `shape`: undefined if it has no rows. Returns true if its client has waited for this. */
+  noteRows(shape: number | undefined): boolean {
+    const wasAwaited = this.#isAwaited;
+    this.#rows = shape ?? noRows;
+    this.#isAwaited = false;
+    return wasAwaited;
   }
 }
 
@@ -106,10 +133,7 @@ export class Prepared {
 
   /** The server has skipped or refused the Parse of this statement. */
   notParsed(statement: Statement): void {
-    const copy = this.madeFor(statement);
-    if (copy !== undefined) {
-      copy.parsedAt = 0;
-    }
+    this.madeFor(statement)?.invalidate();
   }
 
   /** The server has skipped the Close of this statement, so its name is still taken. */
@@ -124,7 +148,7 @@ export class Prepared {
   /** Some of the named ones may be gone, so each is prepared again when it is needed. */
   distrust(): void {
     for (const copy of this.#named.values()) {
-      copy.parsedAt = 0;
+      copy.invalidate();
     }
   }
 

@@ -26,11 +26,18 @@ const extensionSql =
   "WHERE p.proname OPERATOR(pg_catalog.=) 'session_settings' AND n.nspname OPERATOR(pg_catalog.=) 'quorate' " +
   "AND p.prolang OPERATOR(pg_catalog.=) 13::pg_catalog.oid AND o.rolsuper";
 
+/** A digest of what the sessions of the role `r` in the database `d` begin with: settings and login triggers. */
+export const defaultsSql =
+  "pg_catalog.concat(pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', " +
+  "(SELECT pg_catalog.sum(pg_catalog.hashtextextended(s::pg_catalog.text, 0)) FROM pg_catalog.pg_db_role_setting s " +
+  "WHERE s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid]) AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid])))";
+
 /**
  * Whether the extension is there, whether login event triggers are (from PostgreSQL 17 on), whose connection it is
- * (as `identityOf` writes it), and which side serves, if the database is an import.
+ * (as `identityOf` writes it), which side serves, if the database is an import, whether the server takes startup
+ * parameters later, and what its sessions begin with.
  */
-export const aboutDatabaseSql = `SELECT EXISTS (${extensionSql}), pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', (SELECT pg_catalog.concat_ws(' ', r.oid, d.oid, ${revocationsSql("r")}) FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER), ${importSettingSql("serves", "d.datname")} FROM pg_catalog.pg_database d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()`;
+export const aboutDatabaseSql = `SELECT EXISTS (${extensionSql}), pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', (SELECT pg_catalog.concat_ws(' ', r.oid, d.oid, ${revocationsSql("r")}) FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER), ${importSettingSql("serves", "d.datname")}, pg_catalog.current_setting('quorate_own.startup', true), (SELECT ${defaultsSql} FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER) FROM pg_catalog.pg_database d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()`;
 
 /** The comment keeps a shard from asking for the other shards' locks, which nobody would answer during this query. */
 const probeBase = ` AND name OPERATOR(pg_catalog.<>) ALL ('{transaction_isolation,transaction_read_only,transaction_deferrable,seed}'::pg_catalog.text[])
@@ -39,7 +46,7 @@ UNION ALL (SELECT 'T', '', '' WHERE pg_catalog.pg_my_temp_schema() OPERATOR(pg_c
 UNION ALL (SELECT 't', '', '' FROM pg_catalog.pg_depend d WHERE pg_catalog.pg_my_temp_schema() OPERATOR(pg_catalog.<>) 0::pg_catalog.oid AND d.refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass AND d.refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema() LIMIT 1)
 UNION ALL (SELECT 'a', '', '' FROM pg_catalog.pg_locks /* gateway */ WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid() LIMIT 1)
 UNION ALL (SELECT 'l', '', '' FROM pg_catalog.pg_listening_channels() LIMIT 1)
-UNION ALL (SELECT 'p', '', '' FROM pg_catalog.pg_prepared_statement() p WHERE pg_catalog.left(p.name, ${serverNamePrefix.length}) OPERATOR(pg_catalog.<>) '${serverNamePrefix}' LIMIT 1)
+UNION ALL (SELECT 'p', pg_catalog.bool_or(pg_catalog.left(p.name, ${serverNamePrefix.length}) OPERATOR(pg_catalog.<>) '${serverNamePrefix}')::pg_catalog.text, '' FROM pg_catalog.pg_prepared_statement() p)
 UNION ALL (SELECT 'h', '', '' FROM pg_catalog.pg_cursor() c WHERE c.is_holdable LIMIT 1)`;
 
 /**
@@ -73,6 +80,10 @@ export type ProbeResult = {
   readonly pins: number;
   /** Role and session user, if they pin the session. Otherwise empty. */
   readonly identity: string;
+  /** The value of the setting. */
+  readonly role: string;
+  /** It has no prepared statement at all. */
+  readonly lacksStatements: boolean;
   /** Has had temporary objects, though there may be none now. */
   readonly usedTemp: boolean;
   readonly settings: ReadonlyMap<string, string>;
@@ -84,6 +95,8 @@ export function readProbe(rows: readonly (readonly (string | null)[])[], user: s
   let bits = 0;
   let identity = "";
   let usedTemp = false;
+  let lacksStatements = false;
+  let role = "none";
   const functions: [string, string][] = [];
   const settings = new Map<string, string>();
   for (const [kind, name, value] of rows) {
@@ -92,6 +105,7 @@ export function readProbe(rows: readonly (readonly (string | null)[])[], user: s
         settings.set((name ?? "").toLowerCase(), value ?? "");
         break;
       case "r":
+        role = name ?? role;
         if (name !== "none" || value !== user) {
           bits |= pins.role;
           identity = JSON.stringify([name, value]);
@@ -113,7 +127,8 @@ export function readProbe(rows: readonly (readonly (string | null)[])[], user: s
         bits |= pins.listen;
         break;
       case "p":
-        bits |= pins.prepared;
+        bits |= name === "true" ? pins.prepared : 0;
+        lacksStatements = name === null;
         break;
       case "h":
         bits |= pins.holdCursor;
@@ -122,7 +137,7 @@ export function readProbe(rows: readonly (readonly (string | null)[])[], user: s
         break;
     }
   }
-  return { pins: bits, identity, usedTemp, settings, functions };
+  return { pins: bits, identity, role, usedTemp, lacksStatements, settings, functions };
 }
 
 /**

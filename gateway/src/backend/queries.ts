@@ -157,7 +157,7 @@ export class Queries {
     failed: boolean,
   ): Query {
     const query = this.#find(fingerprint) ?? this.#add(fingerprint, account.database);
-    query.ran(ms, rows, bytes, failed);
+    query.ran(account.user, ms, rows, bytes, failed);
     this.#tenants.add(account, tenant, fingerprint, ms, rows, failed);
     if (!failed) {
       this.outcomes.succeeded(query.kind);

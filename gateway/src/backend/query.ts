@@ -26,6 +26,8 @@ export class Query {
   /** It is made at the second call, because most queries of a program that makes up its texts come only once. */
   #durations: Uint32Array | undefined;
   #shards: Map<string, number> | undefined;
+  /** The roles that have run it. */
+  readonly #users = new Set<string>();
 
   /** `inheritedMs`: the most that it can have taken since the last report, while it wasn't remembered. */
   constructor(fingerprint: number, database: string, inheritedMs = 0) {
@@ -82,8 +84,13 @@ export class Query {
     return this.#inheritedMs + this.#totalMs - this.#reported.totalMs;
   }
 
-  /** A server has executed it, or tried to. */
-  ran(ms: number, rows: number, bytes: number, failed: boolean): void {
+  hasRunAs(user: string): boolean {
+    return this.#users.has(user);
+  }
+
+  /** A server has executed it for this role, or tried to. */
+  ran(user: string, ms: number, rows: number, bytes: number, failed: boolean): void {
+    this.#users.add(user);
     if (this.#durations === undefined && this.#calls > this.#reported.calls) {
       this.#durations = new Uint32Array(bucketCount);
       this.#durations[bucketOfMs(this.#recentLongestMs)] = 1;

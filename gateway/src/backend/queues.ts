@@ -1,6 +1,7 @@
-/** The waiters for a connection of a pool. Some take any connection, others only a new one. */
+/** The waiters for a connection of a pool. Some take any connection. Others need a new one, for themselves or with their startup parameters. */
 import type { WireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "./connection.ts";
+import { noSettings, type Settings } from "./settings.ts";
 import { type Place, type Waiter, Waiters } from "./waiters.ts";
 
 /** Sessions on several shards may be waiting for each other's last connections. */
@@ -46,7 +47,8 @@ export class Queues {
   /** It has gone, or wants nothing any more. */
   remove(client: Waiter): void {
     if (!this.#served.delete(client)) {
-      (client.own ? this.#forNew : this.#forAny).remove(client);
+      this.#forAny.remove(client);
+      this.#forNew.remove(client);
       this.#urgent.remove(client);
     }
   }
@@ -61,9 +63,51 @@ export class Queues {
     return this.#served.get(place.client) === place && this.#served.delete(place.client);
   }
 
+  /** Its server can't be given startup parameters, so it waits for a connection that is opened with them. */
+  addForLogin(place: Place): void {
+    this.#forNew.add(place);
+  }
+
+  /** The startup parameters for the next connection. `coming`: those of the connections that are being opened. */
+  nextLogin(coming: Settings[]): Settings {
+    for (const { client } of this.#forNew.filter(() => true)) {
+      const login = client.startup.forLogin;
+      const at = coming.findIndex((each) => each.same(login));
+      if (at < 0) {
+        return login;
+      }
+      coming.splice(at, 1);
+    }
+    return noSettings;
+  }
+
+  #newFor({ state, usage }: Connection): Place | undefined {
+    const isNew = usage.turns === 0;
+    return this.#forNew.count === 0 || (state.takesStartup && !isNew)
+      ? undefined
+      : this.#forNew.find(({ client }) => (isNew || !client.own) && state.suits(client.startup));
+  }
+
+  /** Whether this connection is of use to one who would otherwise need a new one. */
+  servesForNew(server: Connection): boolean {
+    return this.#newFor(server) !== undefined;
+  }
+
   /** Removes and returns the waiter that gets this connection. */
   nextFor(server: Connection): Place | undefined {
-    return (server.usage.turns === 0 ? this.#forNew.next() : undefined) ?? this.nextForAny();
+    let place = this.#newFor(server);
+    if (place !== undefined) {
+      this.#forNew.remove(place.client);
+      return place;
+    }
+    for (
+      place = this.nextForAny();
+      place && !server.state.suits(place.client.startup);
+      place = this.nextForAny()
+    ) {
+      this.addForLogin(place);
+    }
+    return place;
   }
 
   nextForAny(): Place | undefined {
@@ -113,11 +157,11 @@ export class Queues {
     }
   }
 
-  refuseIf(fits: (place: Place) => boolean, error: WireError): void {
+  refuseIf(fits: (place: Place) => boolean, error: WireError, raw?: Buffer): void {
     for (const queue of [this.#urgent, this.#forAny, this.#forNew]) {
       for (const { client } of queue.filter(fits)) {
         queue.remove(client);
-        client.refused(error, undefined);
+        client.refused(error, raw);
       }
     }
   }

@@ -10,7 +10,7 @@ import type { Account } from "./account.ts";
 import { isDelegated } from "./delegation.ts";
 import type { PoolHost } from "./pool-host.ts";
 import { readTicket, type Ticket, ticketParameter } from "./receipts.ts";
-import { nothingReported, type Reported } from "./settings.ts";
+import { noSettings, nothingReported, type Reported, type Settings } from "./settings.ts";
 
 export type LoginStep =
   | { readonly kind: "wait" }
@@ -26,6 +26,9 @@ const reports = { settings: 1, draws: 2 } as const;
 
 /** Codes of errors that no other attempt can heal. QR011 and QR012 come from a login trigger that needs another shard. */
 export const hopelessLogin = /^(28|3D|42|0A|08P01|P0|QR01[12])/;
+
+/** Codes with which a server refuses a startup parameter. */
+export const refusesParameter = /^(22|42|55P02|0A)/;
 
 /** The login of this session holds no longer, or its database is gone. Only a new login can help. */
 export const endsSession = ({ severity, code }: WireError): boolean =>
@@ -212,12 +215,13 @@ export class ServerLogin {
   }
 }
 
-/** The first message of a pool's connection. */
+/** The first message of a pool's connection. `given`: the startup parameters of the clients that it is for. */
 export function poolStartup(
   host: Pick<PoolHost, "gatewayKey" | "traces">,
   account: Account,
   endpoint: Endpoint | undefined,
   keys?: Secret,
+  given: Settings = noSettings,
 ): Buffer {
   const { user } = account;
   const foreign = endpoint?.foreign;
@@ -231,7 +235,9 @@ export function poolStartup(
     ? " -c quorate_sharding.probes=on -c quorate_sharding.numbers=on -c quorate_sharding.calls=on -c quorate_sharding.sorts=on -c quorate_sharding.statistics=on -c quorate_sharding.texts=on"
     : "";
   const receipts = foreign === undefined ? " -c quorate_own.receipts=on" : "";
-  const options = `-c quorate.report_settings=on${receipts}${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
+  // As options, they can't pass for another part of the packet, such as the user.
+  const own = [...given.values].map((each) => `-c ${each.join("=").replace(/[\s\\]/g, "\\$&")} `).join("");
+  const options = `${own}-c quorate.report_settings=on${receipts}${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
   const who = isDelegated(keys) ? { user: delegateUser, [delegateParameter]: user } : { user };
   return startup(new Map(Object.entries({ ...who, database, options })));
 }

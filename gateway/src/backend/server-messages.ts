@@ -8,7 +8,6 @@ import { isHidden } from "./cut-result.ts";
 import { takers } from "./holder.ts";
 import { owed } from "./ledger.ts";
 import { parseLsn } from "./position.ts";
-import type { Copy } from "./prepared.ts";
 import { handleError } from "./server-errors.ts";
 import { readVoucher, voucherParameter } from "./voucher.ts";
 
@@ -52,14 +51,15 @@ export function handleMessage(
       return answers.prelude();
     case be.noData:
       if (head === owed.describeHidden) {
-        return describedHidden(connection, undefined);
+        noteRows(connection, undefined);
+        return false;
       }
       if (head === owed.describe) {
         ledger.pop();
       }
       return answers.prelude();
     case be.parameterDescription: {
-      noteTypes(connection, bytes, start + 5, end);
+      ledger.statement(0)?.noteTypes(bytes, start + 5, end);
       if (head === owed.describeHidden) {
         return false;
       }
@@ -69,11 +69,11 @@ export function handleMessage(
     case be.rowDescription: {
       const shape = rowShape(bytes, start, end, connection.endpoint.foreign?.ourTypeIds);
       if (head === owed.describeHidden) {
-        return describedHidden(connection, shape);
+        noteRows(connection, shape);
+        return false;
       }
       if (head === owed.describe) {
         noteRows(connection, shape);
-        ledger.pop();
       }
       const shown = answers.describe(shape);
       if (shown === undefined) {
@@ -158,6 +158,13 @@ export function handleStatus(connection: Connection, bytes: Buffer, start: numbe
     state.noteLeftForGood();
     return false;
   }
+  if (name === "quorate.settings_changes" && value === "deallocated") {
+    connection.statements.distrust();
+    if (ledger.head !== owed.internal) {
+      connection.holder?.completed({ kind: "deallocate-all" }, false); // perhaps in a function
+    }
+    return false;
+  }
   if (name === "quorate.settings_changes") {
     if (connection.answersClient) {
       state.noteChange();
@@ -174,43 +181,17 @@ export function handleStatus(connection: Connection, bytes: Buffer, start: numbe
   return false;
 }
 
-/** The statement of the first entry has parameters of the types in [start, end). */
-function noteTypes({ ledger, statements }: Connection, bytes: Buffer, start: number, end: number): void {
+/** The statement of the first entry has been described. A client that waits for that can continue. */
+function noteRows({ ledger, statements, answers }: Connection, shape: number | undefined): void {
   const statement = ledger.statement(0);
-  if (statement !== undefined && statement.types === undefined && end - start > 2) {
-    statement.types = statement.text.types(bytes, start, end);
-    const copy = statements.madeFor(statement);
-    if (copy !== undefined) {
-      copy.types = statement.types;
-    }
-  }
-}
-
-/** The same of its rows. Returns the copy that was prepared for it. */
-function noteRows({ ledger, statements }: Connection, shape: number | undefined): Copy | undefined {
-  const statement = ledger.statement(0);
+  const isOurs = ledger.head === owed.describeHidden;
+  ledger.pop();
+  statement?.noteRows(shape);
+  // The description of a portal is that of an earlier copy, if a hidden one is yet to come.
   const copy = statement && statements.madeFor(statement);
-  if (statement?.text.hasFixedRows) {
-    statement.rows ??= shape;
+  if ((isOurs || copy?.isAwaited === false) && copy?.noteRows(shape)) {
+    answers.skip();
   }
-  if (copy !== undefined) {
-    copy.rows = shape ?? noRows;
-  }
-  return copy;
-}
-
-/** A shape that differs from that of any rows. */
-const noRows = 1;
-
-/** A client that waits for this description can continue. */
-function describedHidden(connection: Connection, shape: number | undefined): boolean {
-  const copy = noteRows(connection, shape);
-  connection.ledger.pop();
-  if (copy?.isAwaited) {
-    copy.isAwaited = false;
-    connection.answers.skip();
-  }
-  return false;
 }
 
 /** Replaces the server's process id in a notification by the one that the sending client was told. */

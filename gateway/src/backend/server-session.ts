@@ -16,6 +16,8 @@ export class ServerSession {
   #status: number = txIdle;
   #isInBlock = false;
   #settings: Settings = noSettings;
+  #startup: Settings = noSettings;
+  #startupFrom: "login" | "extension" = "login";
   #reported: Reported = nothingReported;
   #settingsChanged = false;
   #usedTemp = false;
@@ -51,9 +53,35 @@ export class ServerSession {
     this.#settings = settings;
   }
 
+  /** What RESET returns to there. These are among its settings. */
+  get startup(): Settings {
+    return this.#startup;
+  }
+
+  /** It has got these at its login, or from the extension, whose report of that statement doesn't count. */
+  started(startup: Settings, settings = startup): void {
+    this.#startup = startup;
+    this.#settings = settings;
+    this.#leftForGood = false;
+  }
+
+  /** The extension can give it the startup parameters of any client. Otherwise it keeps those of its login. */
+  get takesStartup(): boolean {
+    return this.#startupFrom === "extension";
+  }
+
+  mayTakeStartup(): void {
+    this.#startupFrom = this.#startup.same(noSettings) ? "extension" : "login";
+  }
+
+  /** Whether it can serve a client with these startup parameters. */
+  suits(startup: Settings): boolean {
+    return this.takesStartup || this.#startup.same(startup.forLogin);
+  }
+
   /** A statement has changed some. */
   change(changes: readonly Change[]): void {
-    this.#settings = changeSettings(this.#settings, changes, noSettings);
+    this.#settings = changeSettings(this.#settings, changes, this.#startup);
   }
 
   /** Somebody has looked. */
@@ -67,7 +95,7 @@ export class ServerSession {
 
   /** It is as good as new. */
   cleaned(): void {
-    this.#settings = noSettings;
+    this.#settings = this.#startup;
     this.#settingsChanged = false;
   }
 
@@ -89,7 +117,7 @@ export class ServerSession {
     this.#settingsChanged = true;
   }
 
-  /** It has a replication origin or a temporary slot, which nothing takes away. */
+  /** It has state that nothing takes away, such as a replication origin or a connection of dblink. */
   get leftForGood(): boolean {
     return this.#leftForGood;
   }

@@ -17,6 +17,8 @@ export class Settings {
   readonly utf8: boolean;
   /** Names the session's temporary schema, which a mere look at it makes. */
   readonly tempPath: boolean;
+  #forServer: Settings | undefined;
+  #forLogin: Settings | undefined;
 
   constructor(values: ReadonlyMap<string, string>, key: string) {
     this.values = values;
@@ -24,6 +26,23 @@ export class Settings {
     this.utf8 = /^(utf-?8|unicode|)$/i.test(values.get(encoding) ?? "");
     this.parseKey = keyOf(values, (name) => mattersForParsing(name) || (name === encoding && !this.utf8));
     this.tempPath = /\bpg_temp\b/.test(values.get("search_path") ?? "");
+  }
+
+  /** Of startup parameters: those that become a server's reset values. The gateway itself sets Quorate's own again. */
+  get forServer(): Settings {
+    this.#forServer ??= settingsOf(new Map([...this.values].filter(([name]) => !name.startsWith("quorate"))));
+    return this.#forServer;
+  }
+
+  /**
+   * Those of them for which a server without our extension needs a connection of its own. Nearly every client sends the
+   * other two, and often with a name that no other client has.
+   */
+  get forLogin(): Settings {
+    const isUsual = (name: string): boolean =>
+      name === "application_name" || (name === encoding && this.utf8);
+    this.#forLogin ??= settingsOf(new Map([...this.forServer.values].filter(([name]) => !isUsual(name))));
+    return this.#forLogin;
   }
 
   same(other: Settings): boolean {
@@ -73,7 +92,8 @@ export function changeSettings(from: Settings, changes: readonly Change[], defau
   let values = new Map(from.values);
   for (const change of changes) {
     if (change === "reset-all") {
-      values = new Map(defaults.values);
+      const role = values.get("role"); // RESET ALL leaves it as it is
+      values = new Map(role === undefined ? defaults.values : [...defaults.values, ["role", role]]);
       continue;
     }
     const value = change.value ?? defaults.values.get(change.name);
@@ -193,9 +213,13 @@ export function setWithoutQuerySql(values: ReadonlyMap<string, string>): string 
 
 const quoteSetting = (name: string): string => name.split(".").map(quoteName).join(".");
 
-/** Takes this role and returns a row, unless SET LOCAL or a function has chosen one. */
-export const takeRoleSql = (role: string): string =>
-  `SELECT pg_catalog.set_config('role',${literal(role)},false) WHERE pg_catalog.current_setting('role') OPERATOR(pg_catalog.=) 'none'`;
+/** Makes these the reset values of a session, see extension/src/clients/startup.c. */
+export const startupSql = ({ values }: Settings): string =>
+  `SET quorate_own.startup = ${[...values].flat().map(literal).join() || "DEFAULT"}`;
+
+/** What a session with these settings has after that statement. */
+export const withStartup = ({ values }: Settings, before: Settings, after: Settings): Settings =>
+  settingsOf(new Map([...[...values].filter(([name]) => !before.values.has(name)), ...after.values]));
 
 /** Of a prefix that an extension has reserved, unknown names can't even be made. NULL: back to the default. */
 function setIfKnown(name: string, value: string): string {

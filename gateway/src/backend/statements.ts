@@ -94,18 +94,49 @@ export class Statement {
   /** Empty for the unnamed statement, which is the unnamed one on the servers, too. */
   readonly serverName: Buffer;
   readonly parsedAt = nextEvent();
-  /** When it was first bound, which is when PostgreSQL plans it. 0 until then. */
-  boundAt = 0;
-  /** The shape of its rows, once a server has described some. PostgreSQL doesn't let it change. */
-  rows: number | undefined;
-  /** The types of its parameters, likewise, as they stand in ParameterDescription and in Parse. */
-  types: Buffer | undefined;
+  #boundAt = 0;
+  #rows: number | undefined;
+  #types: Buffer | undefined;
 
-  /** `parseKey` is given for a named statement. */
-  constructor(text: Text, parseKey?: string) {
+  /** `parseKey` is given for a named statement. `rows` and `types` are given if a server has described it elsewhere. */
+  constructor(text: Text, parseKey?: string, rows?: number, types?: Buffer) {
     this.text = text;
     this.parseKey = parseKey ?? "";
     this.serverName = parseKey === undefined ? nameless : text.serverName(parseKey);
+    this.#rows = rows;
+    this.#types = types;
+  }
+
+  /** When it was first bound, which is when PostgreSQL plans it. 0 until then. */
+  get boundAt(): number {
+    return this.#boundAt;
+  }
+
+  noteBind(): void {
+    this.#boundAt ||= nextEvent();
+  }
+
+  /** The shape of its rows, once a server has described some. PostgreSQL doesn't let it change. */
+  get rows(): number | undefined {
+    return this.#rows;
+  }
+
+  noteRows(shape: number | undefined): void {
+    if (this.text.hasFixedRows) {
+      this.#rows ??= shape;
+    }
+  }
+
+  /** The types of its parameters, likewise, as they stand in ParameterDescription and in Parse. */
+  get types(): Buffer | undefined {
+    return this.#types;
+  }
+
+  /** A ParameterDescription has [start, end) as its body. */
+  noteTypes(bytes: Buffer, start: number, end: number): void {
+    if (end - start > 2) {
+      this.#types ??= this.text.types(bytes, start, end);
+    }
   }
 
   get body(): Buffer {

@@ -13,11 +13,12 @@ function choose(idle: readonly Connection[], client: Waiter): number {
   }
   const { settings } = client;
   for (let at = top; at >= stop; at--) {
-    if (idle[at]?.state.settings === settings) {
+    if (idle[at]?.state.settings === settings && idle[at]?.state.suits(client.startup)) {
       return at;
     }
   }
-  return top;
+  const suited = idle.findLastIndex(({ state }) => state.suits(client.startup));
+  return suited < 0 ? top : suited;
 }
 
 export function takeIdle(idle: Connection[], client: Waiter): Connection {

@@ -8,6 +8,8 @@ import type { Settings } from "./settings.ts";
 /** A client that waits for a connection. */
 export interface Waiter extends Holder {
   readonly settings: Settings;
+  /** Its startup parameters. */
+  readonly startup: Settings;
   /** It takes only a new connection. */
   readonly own: boolean;
   /** It may hold what others wait for: it is served first, and beyond the size of the pool if that takes long. */
@@ -66,6 +68,11 @@ export class Waiters {
   nextSince(sinceMs: number): Place | undefined {
     const oldest = this.#queue[this.#head];
     return oldest === undefined || oldest.sinceMs > sinceMs ? undefined : this.#takeHead();
+  }
+
+  /** The first that fits. It stays. */
+  find(fits: (place: Place) => boolean): Place | undefined {
+    return this.#queue.find((place, at) => at >= this.#head && fits(place));
   }
 
   /** In their order. They stay. */

@@ -434,10 +434,14 @@ export class Pools implements PoolHost {
   }
 
   /** New connections begin with it; those that there are end when their clients let go. */
-  defaultsChanged(): void {
+  defaultsChanged(only?: { readonly database: string; readonly user: string }): void {
     for (const pool of this.#all.values()) {
-      pool.known.forgetGreetings();
-      pool.reconnect();
+      const { account } = pool;
+      if (only === undefined || (account.database === only.database && account.user === only.user)) {
+        account.forgetDefaults();
+        pool.known.forgetGreetings();
+        pool.reconnect();
+      }
     }
   }
 }

@@ -178,7 +178,7 @@ function analyseStatement(stmt: Tree, found: Findings, isSafe: IsSafeFunction): 
       return noEffect;
     case "LoadStmt":
       found.writes = true;
-      found.pins |= pins.load;
+      found.pins |= pins.lasting;
       found.probe = true;
       return noEffect;
     case "VariableShowStmt":
@@ -258,6 +258,8 @@ function analyseSet(node: Tree, found: Findings): Effect {
     found.pins |= pins.buffers;
   }
   if (node["is_local"] === true) {
+    // RESET ALL overlooks a setting that is at its default for the moment, so the session's value comes back after it.
+    found.probe ||= node["kind"] === "VAR_SET_DEFAULT";
     return noEffect;
   }
   switch (node["kind"]) {
@@ -388,6 +390,9 @@ function functionName(call: Tree): string | undefined {
   return names.length === 2 && names[0] === "pg_catalog" ? names[1] : undefined;
 }
 
+/** The extension reports these, wherever they are called. On other servers only the text tells. */
+const leavesLastingState = /^(hypopg_(create|hide)_index$|pg_replication_origin_|dblink_connect)/;
+
 const probedFunctions =
   /^(set_config|pg_(try_)?advisory_(un)?lock|pg_backup_st|pg_(create|copy)_.*_slot|.*_to_xml|ts_stat|ts_rewrite)/;
 
@@ -443,11 +448,8 @@ function lookAtCall(call: Tree, found: Findings, isSafe: IsSafeFunction): void {
   if (name === "setseed") {
     found.pins |= pins.seed;
   }
-  if (/^hypopg_(create|hide)_index$/.test(nameParts(call).at(-1) ?? "")) {
-    found.pins |= pins.hypothetical;
-  }
-  if (name?.startsWith("pg_replication_origin_")) {
-    found.pins |= pins.replication;
+  if (leavesLastingState.test(nameParts(call).at(-1) ?? "")) {
+    found.pins |= pins.lasting;
   }
   if (name === "pg_prepared_statement") {
     found.sqlPrepare = true;

@@ -46,7 +46,7 @@ export function factsWithoutParser(text: string): StatementFacts {
   // A look at the server finds all that one such statement can leave behind.
   const onlyRows =
     /^\s*(select|insert|update|delete|merge|with|values|explain)\b/i.test(text) &&
-    !/;\s*\S|set_config|setseed|hypopg_|currval|lastval|\bpg_|u&"/i.test(text);
+    !/;\s*\S|set_config|setseed|hypopg_|dblink_connect|currval|lastval|\bpg_|u&"/i.test(text);
   return onlyRows ? unparsed : { ...opaque, ddl: true };
 }
 

@@ -13,16 +13,14 @@ export const pins = {
   role: 32,
   sequence: 64,
   seed: 128,
-  load: 256,
+  /** State in the memory of the process that nothing removes, such as a library, a replication origin or a dblink connection. */
+  lasting: 256,
   opaque: 512,
-  replication: 1024,
   unknown: 2048,
   session: 4096,
   process: 8192,
   /** temp_buffers was set: once they are used, a process can't have more or less of them. */
   buffers: 16_384,
-  /** hypopg keeps its indexes in the memory of one process, where the next client would get them too. */
-  hypothetical: 32_768,
 } as const;
 
 const pinNames: readonly (readonly [number, string])[] = [
@@ -34,14 +32,12 @@ const pinNames: readonly (readonly [number, string])[] = [
   [pins.role, "role"],
   [pins.sequence, "currval or lastval"],
   [pins.seed, "setseed"],
-  [pins.load, "load"],
+  [pins.lasting, "state in the server process"],
   [pins.opaque, "statement that can't be analysed"],
-  [pins.replication, "replication"],
   [pins.unknown, "session state unknown"],
   [pins.session, "session of its own"],
   [pins.process, "pg_backend_pid"],
   [pins.buffers, "temp_buffers"],
-  [pins.hypothetical, "hypothetical index"],
 ];
 
 export function pinReasons(bits: number): string[] {

@@ -13,6 +13,8 @@ export const tellingWords = new WordSet([
   "setseed",
   "hypopg_create_index",
   "hypopg_hide_index",
+  "dblink_connect",
+  "dblink_connect_u",
   "currval",
   "pg_backend_pid",
   "pg_cancel_backend",

@@ -20,8 +20,6 @@ function retyped({ branch }: Session, name: string, old: Statement, typeIds: Typ
   const { statements, facts } = branch.pool.host;
   const body = withTypeIds(old.body, typeIds);
   const text = body === undefined ? old.text : statements.intern(body, 0, body.length, facts);
-  const made = new Statement(text, name === "" ? undefined : old.parseKey);
-  made.rows = old.rows;
-  made.types = old.types && (translated(old.types, 0, typeIds) ?? old.types);
-  return made;
+  const types = old.types && (translated(old.types, 0, typeIds) ?? old.types);
+  return new Statement(text, name === "" ? undefined : old.parseKey, old.rows, types);
 }

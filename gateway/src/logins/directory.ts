@@ -3,6 +3,7 @@ import { formerRoleOf } from "@quorate/config/former-role.ts";
 import { loginMethodSql, loginMethods, revocationsSql } from "@quorate/config/login-roles.ts";
 import { type Answer, Lookups, quoted } from "../backend/lookups.ts";
 import type { Pool } from "../backend/pool.ts";
+import { defaultsSql } from "../backend/probe.ts";
 import type { UserEntry } from "./access.ts";
 
 export class Directory {
@@ -34,6 +35,7 @@ export function readEntry(row: readonly (string | null)[]): UserEntry {
     expired: expired === "t",
     oid: oid ?? "",
     revocations: row.at(-3) ?? undefined,
+    defaults: row.at(-4) ?? undefined,
     superuser: superuser === "t",
     limit: Number(limit),
     readAtMs: performance.now(),
@@ -55,7 +57,7 @@ export function lookupSql(user: string, database: string, withMethod: boolean, f
     `SELECT ${first === undefined ? "" : `${first}, `}a.rolpassword, a.rolcanlogin, ` +
     "COALESCE(a.rolvaliduntil OPERATOR(pg_catalog.<) pg_catalog.now(), false), r.oid, r.rolsuper, r.rolconnlimit, " +
     "d.oid, d.datallowconn, pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), d.datconnlimit " +
-    `, ${revocationsSql("r")}, ${withMethod ? loginMethodSql("r.oid") : "NULL"}` +
+    `, ${defaultsSql}, ${revocationsSql("r")}, ${withMethod ? loginMethodSql("r.oid") : "NULL"}` +
     ", (SELECT f.rolpassword FROM pg_catalog.pg_authid f JOIN pg_catalog.pg_roles s ON s.rolname OPERATOR(pg_catalog.=) f.rolname " +
     `WHERE f.rolname OPERATOR(pg_catalog.=) ${quoted(formerRoleOf(user))} AND s.rolsuper) ` +
     "FROM pg_catalog.pg_authid a JOIN pg_catalog.pg_roles r ON r.rolname OPERATOR(pg_catalog.=) a.rolname " +

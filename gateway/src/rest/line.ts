@@ -145,8 +145,11 @@ export class Line {
     if (this.#hasLeftovers && this.#gateway.logClients === true) {
       this.close(); // It may stay pinned to its server, which is told of a new caller only when it is handed over.
     } else if (this.#hasLeftovers) {
-      await this.client.query("DISCARD ALL");
       this.#hasLeftovers = false;
+      await this.client.query("DISCARD ALL");
+      if (this.#hasLeftovers) {
+        this.close(); // What is left, such as a connection of dblink, ends only with its server process.
+      }
     }
   }
 

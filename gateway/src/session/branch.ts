@@ -34,8 +34,7 @@ import { failTransaction, tooLarge } from "./too-large.ts";
 import { askAboutOutside, findWriter, mayHaveWritten, notRepeated, waitedInVain } from "./writers.ts";
 
 /** What nothing can undo: the connection ends with its client. */
-const forGood =
-  pins.load | pins.opaque | pins.seed | pins.replication | pins.session | pins.buffers | pins.hypothetical;
+const forGood = pins.lasting | pins.seed | pins.opaque | pins.session | pins.buffers;
 
 /** Once it has had temporary objects, its process keeps as many buffers for them, whatever is set later. */
 export const hasTempBuffers = ({ state }: Connection): boolean => state.settings.values.has("temp_buffers");
@@ -653,6 +652,10 @@ export class Branch implements Waiter {
     return this.session.settings.now;
   }
 
+  get startup(): Settings {
+    return this.session.settings.given;
+  }
+
   get reported(): Reported {
     return this.session.settings.told;
   }
@@ -665,11 +668,9 @@ export class Branch implements Waiter {
     const { pinning } = this;
     switch (effect.kind) {
       case "discard-all":
-        this.apply(["reset-all"]);
+        this.apply(["reset-all", { name: "role", value: null }]);
         this.#forgetStatements();
-        pinning.unpin(
-          ~(pins.seed | pins.load | pins.opaque | pins.session | pins.buffers | pins.hypothetical),
-        );
+        pinning.unpin(~forGood);
         return;
       case "deallocate-all":
         pinning.doubtIfPinned();
@@ -725,10 +726,13 @@ export class Branch implements Waiter {
   }
 
   #forgetStatements(): void {
-    this.session.statements.keepOnly(undefined);
+    const { statements } = this.session;
+    const ledger = this.#server?.ledger;
+    // What the client has parsed behind that statement stays.
+    statements.keepOnly(ledger?.namesOwed(statements.named));
     this.pinning.verbatimNoMore();
     this.pinning.unpin(pins.prepared);
-    this.#server?.statements.clear();
+    this.#server?.statements.distrust();
   }
 
   /** Settings have changed, here and on the server. */
@@ -832,7 +836,7 @@ export class Branch implements Waiter {
       pinning.expectMore();
     }
     if (server.state.leftForGood) {
-      pinning.pin(pins.replication);
+      pinning.pin(pins.lasting);
     }
     if (pinning.unsure || !pinning.none) {
       tellOfLeftovers(session);

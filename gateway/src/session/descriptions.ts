@@ -37,7 +37,7 @@ export function checkRows(session: Session, server: Connection, statement: State
   const first = !request.unsynced && server.status === txIdle && server.ledger.countReady() === 0;
   if (!asked || copy?.isAwaited !== true) {
     copy = prepareAgain(session, server, statement);
-    copy.isAwaited = true;
+    copy.await();
     server.link.send(flushBytes, 0, flushBytes.length);
   }
   request.ask(statement, first);

@@ -6,7 +6,7 @@ import { fe, putInt32, txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { type FrontendMessage, target } from "@quorate/wire/frontend.ts";
 import { owed } from "../backend/ledger.ts";
-import { nextEvent, type Statement } from "../backend/statements.ts";
+import type { Statement } from "../backend/statements.ts";
 import { unparsed } from "../facts/statement-facts.ts";
 import { tenantValuesOf } from "../facts/tenant-settings.ts";
 import { doubt, mustDrain, note, noteOther } from "./admission.ts";
@@ -29,9 +29,7 @@ export function handleBind(session: Session, bytes: Buffer, message: FrontendMes
   const { at, portalAt, statementAt, statementEnd, rest: valuesAt, next, end } = message;
   const name = message.statement(bytes);
   const statement = session.statements.get(name);
-  if (statement !== undefined) {
-    statement.boundAt ||= nextEvent();
-  }
+  statement?.noteBind();
   if (statement !== undefined && !session.branch.pool.host.queries.bans.none) {
     const outcome = refuseBanned(session, statement.fingerprint, statement.facts);
     if (outcome !== undefined) {

@@ -5,7 +5,7 @@ import { type ProbeResult, probeSql, readProbe } from "../backend/probe.ts";
 import { mayBeMisread, settingsChangeSql, settingsOf } from "../backend/settings.ts";
 import { customNamesIn } from "../facts/custom-names.ts";
 import { pins } from "../facts/statement-facts.ts";
-import { leaderLevel, levelChanges } from "../route/choose-follower.ts";
+import { isLevelSetting, leaderLevel, levelChanges } from "../route/choose-follower.ts";
 import type { Branch } from "./branch.ts";
 import { checkMemory } from "./memory-limit.ts";
 
@@ -28,7 +28,11 @@ function withShownLimit([shown, ...rows]: InternalResult["rows"]): InternalResul
 /** `done` isn't called if the server is lost over it. */
 export function look(branch: Branch, server: Connection, done: () => void): void {
   const { pool, pinning } = branch;
-  const { customNames, traits } = pool.known;
+  const { traits } = pool.known;
+  const ofStartup = [...branch.startup.forServer.values.keys()].filter((name) => name.includes("."));
+  const customNames = traits.listsSettings
+    ? pool.known.customNames
+    : new Set([...pool.known.customNames, ...ofStartup]);
   const readFunctions = pool.known.readFunctionsNow(pool.host.nowMs());
   const sql = probeSql(customNames, readFunctions, traits.listsSettings);
   const isLimited = server.reader && (server.state.settings.values.get(limitName) ?? "0") !== "0";
@@ -43,15 +47,18 @@ export function look(branch: Branch, server: Connection, done: () => void): void
       return;
     }
     const rows = isLimited ? withShownLimit(result.rows) : result.rows;
-    found(branch, server, readProbe(rows, pool.account.user));
+    found(branch, server, readProbe(rows, pool.account.user), traits.listsSettings);
     restoreLevel(branch, server, done);
   });
 }
 
-/** RESET ALL in a function removes the settings that go with a role's read level, although the level stays. */
+/** RESET in a function removes what the server doesn't return to by itself (restore.ts), such as a read level's settings. */
 function restoreLevel({ session, pool }: Branch, server: Connection, done: () => void): void {
   const { settings } = session;
-  const missing = levelChanges(leaderLevel, settings.level, pool.host.readWaitMs).filter(
+  const given = [...settings.given.values].flatMap(([name, value]) =>
+    isLevelSetting(name) ? [] : [{ name, value }],
+  );
+  const missing = [...given, ...levelChanges(leaderLevel, settings.level, pool.host.readWaitMs)].filter(
     ({ name }) => !settings.now.values.has(name),
   );
   if (missing.length === 0) {
@@ -73,7 +80,12 @@ function restoreLevel({ session, pool }: Branch, server: Connection, done: () =>
   });
 }
 
-function found({ session, pool, pinning }: Branch, server: Connection, result: ProbeResult): void {
+function found(
+  { session, pool, pinning }: Branch,
+  server: Connection,
+  result: ProbeResult,
+  isComplete: boolean,
+): void {
   const before = pool.known.customNames.size;
   for (const [, body] of result.functions) {
     pool.known.noteCustomNames(customNamesIn(body));
@@ -87,7 +99,15 @@ function found({ session, pool, pinning }: Branch, server: Connection, result: P
     pinning.verbatimNoMore();
     server.statements.clear();
   }
-  const settings = settingsOf(result.settings);
+  if (result.lacksStatements) {
+    server.statements.clear(); // a function may have run DEALLOCATE ALL
+  }
+  // The server lists only what differs from its reset values. Without the extension it omits the role, and empty custom settings.
+  const unlisted = [...server.state.startup.values].map(([name, value]): [string, string] => [
+    name,
+    name === "role" ? result.role : isComplete || !name.includes(".") ? value : "",
+  ]);
+  const settings = settingsOf(new Map([...unlisted, ...result.settings]));
   if (
     [...result.settings].some(([name, value]) => mayBeMisread(name, value, settings, server.state.reported))
   ) {

@@ -125,10 +125,7 @@ export function unpack(session: Session, pool: Pool, moved: MovedClient): void {
   pool.known.noteCustomNames([...settings.values.keys()].filter((name) => name.includes(".")));
   for (const { name, body, parseKey, rows, types } of moved.statements) {
     const text = host.statements.intern(body, 0, body.length, host.facts);
-    const statement = new Statement(text, name === "" ? undefined : parseKey);
-    statement.rows = rows;
-    statement.types = types;
-    session.statements.set(name, statement);
+    session.statements.set(name, new Statement(text, name === "" ? undefined : parseKey, rows, types));
   }
   session.to(open);
 }

@@ -7,7 +7,7 @@ import type { FrontendMessage } from "@quorate/wire/frontend.ts";
 import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
 import { Copy } from "../backend/prepared.ts";
-import { nameless, nextEvent, Statement, serverNamePrefix } from "../backend/statements.ts";
+import { nameless, Statement, serverNamePrefix } from "../backend/statements.ts";
 import { fingerprintOf } from "../facts/fingerprint.ts";
 import { admit, mustDrain, parseAs, parseKeyOf, wantsFreshTemp } from "./admission.ts";
 import { blocked, done, fail, type Outcome } from "./outcome.ts";
@@ -172,7 +172,7 @@ export function nameOnServer(
   }
   const copy = server.statements.find(statement) ?? prepareAgain(session, server, statement);
   if (binds) {
-    copy.boundAt ||= nextEvent();
+    copy.noteBind();
   }
   return name === "" ? undefined : statement.serverName;
 }

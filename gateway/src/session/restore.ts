@@ -1,9 +1,12 @@
-/** After RESET: the server is at its own defaults, the client's are its startup parameters. */
+/**
+ * A server returns to the client's startup parameters by itself (backend/handover.ts). What it doesn't know as such is set
+ * again here after a RESET: Quorate's own settings, and on a server without our extension, the application's name.
+ */
 
 import { readyForQuery } from "@quorate/wire/build.ts";
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { Connection } from "../backend/connection.ts";
-import { settingsChangeSql, setWithoutQuerySql, takeRoleSql } from "../backend/settings.ts";
+import { settingsChangeSql, setWithoutQuerySql } from "../backend/settings.ts";
 import { sameLevel } from "../route/choose-follower.ts";
 import type { Branch } from "./branch.ts";
 import { open, restoring } from "./phase.ts";
@@ -35,28 +38,15 @@ export function restoreInTransaction(branch: Branch, server: Connection, resume:
   if (session.unsynced || server.ledger.length > 0) {
     return false;
   }
-  const wanted = new Map(session.settings.resetTooFar(resets, transaction.changes));
+  const wanted = session.settings.resetTooFar(resets, transaction.changes, server.state.startup);
   if (wanted.size === 0) {
     return false;
   }
-  const role = wanted.get("role");
-  wanted.delete("role");
   // The others are explicit from now on: at the commit nothing has to be set back once more.
   for (const [name, value] of wanted) {
     transaction.completed({ kind: "set", name, value }, false);
   }
-  const sql = setWithoutQuerySql(wanted);
-  if (role === undefined) {
-    restore(branch, server, sql, txOpen, resume);
-    return true;
-  }
-  server.internal(sql, () => {}); // first, because the role may not be allowed to set them
-  server.internal(takeRoleSql(role), ({ rows }) => {
-    if (rows.length > 0) {
-      transaction.completed({ kind: "set", name: "role", value: role }, false);
-    }
-  });
-  restore(branch, server, "", txOpen, resume);
+  restore(branch, server, setWithoutQuerySql(wanted), txOpen, resume);
   return true;
 }
 

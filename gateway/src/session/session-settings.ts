@@ -17,6 +17,8 @@ export const sameReads = (left: Settings, right: Settings): boolean =>
   left.values.get("quorate.read") === right.values.get("quorate.read");
 
 export class SessionSettings {
+  /** The parameters of its startup packet. */
+  readonly given: Settings;
   #now: Settings;
   #startup: Settings;
   #told: Reported = nothingReported;
@@ -25,6 +27,7 @@ export class SessionSettings {
   #partsSet = false;
 
   constructor(startup: Settings) {
+    this.given = startup;
     this.#now = startup;
     this.#startup = startup;
   }
@@ -33,7 +36,7 @@ export class SessionSettings {
     return this.#now;
   }
 
-  /** What RESET goes back to: the startup parameters. */
+  /** What RESET goes back to: those parameters, and what the gateway has added to them. */
   get startup(): Settings {
     return this.#startup;
   }
@@ -140,13 +143,17 @@ export class SessionSettings {
     this.#startup = startup;
   }
 
-  /** Startup parameters that have gone with a RESET inside a transaction whose other changes are these. */
-  resetTooFar(resets: ReadonlySet<string>, changes: readonly Change[]): ReadonlyMap<string, string> {
+  /** What has gone with a RESET inside a transaction whose other changes are these. The server itself returns to `kept`. */
+  resetTooFar(
+    resets: ReadonlySet<string>,
+    changes: readonly Change[],
+    kept: Settings,
+  ): ReadonlyMap<string, string> {
     const wanted = new Map<string, string>();
     const now = changeSettings(this.#now, changes, this.#startup).values;
     for (const name of this.#startup.values.keys()) {
       const value = now.get(name);
-      if (value !== undefined && (resets.has("*") || resets.has(name))) {
+      if (value !== undefined && !kept.values.has(name) && (resets.has("*") || resets.has(name))) {
         wanted.set(name, value);
       }
     }

@@ -366,6 +366,7 @@ export class Acceptor implements LoginHost {
       return session;
     }
     this.#worker.pools.queries.outcomes.succeeded("login");
+    this.#followDefaults(request, proof?.entry);
     if (request.replication !== undefined) {
       const spec = shards && feedSpecOf(request);
       return spec === undefined
@@ -373,6 +374,17 @@ export class Acceptor implements LoginHost {
         : (shards ?? clients).begin(link, spec, proof);
     }
     return (shards ?? clients).begin(link, request, proof);
+  }
+
+  /** Settings of the role or the database, or its login triggers, may have changed past this worker. */
+  #followDefaults(request: Startup, entry: UserEntry | undefined): void {
+    const { pools, allPools } = this.#worker;
+    const account = pools.get(`${request.database}\0${request.user}`)?.account;
+    if (entry?.defaults !== undefined && !entry.hasOtherOids && account?.takeDefaults(entry.defaults)) {
+      for (const each of allPools) {
+        each.defaultsChanged(request);
+      }
+    }
   }
 
   /** The servers end a revoked role's sessions, but a console has no server. */
