@@ -1,6 +1,6 @@
 /** What is known of the session that a connection has on its server. */
 
-import { txIdle } from "@quorate/wire/codec.ts";
+import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { type Effect, leavesBlockOpen } from "../facts/statement-facts.ts";
 import {
   type Change,
@@ -14,7 +14,7 @@ import type { Voucher } from "./voucher.ts";
 
 export class ServerSession {
   #status: number = txIdle;
-  #isInBlock = false;
+  #statusSince: number = txIdle;
   #settings: Settings = noSettings;
   #startup: Settings = noSettings;
   #startupFrom: "login" | "extension" = "login";
@@ -32,16 +32,16 @@ export class ServerSession {
 
   is(status: number): void {
     this.#status = status;
-    this.#isInBlock = status !== txIdle;
+    this.#statusSince = status;
   }
 
   /** As `status` says, but it also counts the statements that have ended since then. */
   get isInBlock(): boolean {
-    return this.#isInBlock;
+    return this.#statusSince !== txIdle;
   }
 
   completed(effect: Effect): void {
-    this.#isInBlock = leavesBlockOpen(this.#isInBlock, effect);
+    this.#statusSince = leavesBlockOpen(this.isInBlock, effect) ? txOpen : txIdle;
   }
 
   get settings(): Settings {

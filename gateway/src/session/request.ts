@@ -37,8 +37,7 @@ export type Redo =
 export class Request {
   #nature: number = nature.reads;
   /** The last one of these that it executes. */
-  #border: "begin" | "rollback" | undefined;
-  #hidesBegin = false;
+  #border: "begin" | "rollback" | "unparsed" | undefined;
   #lost: (FirstLoss & { readonly lastMs: number }) | undefined;
   #copy: RequestCopy | undefined;
   /** -1: it can't be made again. */
@@ -88,11 +87,11 @@ export class Request {
 
   /** It has a text that the gateway can't parse, and that may begin a block. */
   get hidesBegin(): boolean {
-    return this.#hidesBegin;
+    return this.#border === "unparsed";
   }
 
   mayHideBegin(): void {
-    this.#hidesBegin = true;
+    this.#border = "unparsed";
   }
 
   /** It leaves a transaction open: its COMMIT comes later. */
