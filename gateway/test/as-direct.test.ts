@@ -267,6 +267,19 @@ t.test("a login has the settings and login triggers that were made past the gate
     await plain.sql(change);
     t.equal(await ask("show work_mem"), size, change);
   }
+  const asWeak = async () => {
+    const client = await gateway.client({
+      user: "app",
+      password: "secret",
+      database: "app",
+      options: "-c role=weak",
+    });
+    await client.query("select").finally(() => client.end());
+  };
+  await plain.sql("grant weak to app");
+  await t.resolves(asWeak());
+  await plain.sql("revoke weak from app");
+  await t.rejects(asWeak(), { code: "42501" }, "a role that has been revoked can't be chosen at a login");
   await plain.sql(
     `create table logins (); grant all on logins to app;
     create function note() returns event_trigger language plpgsql as $$ begin insert into logins default values; end $$;

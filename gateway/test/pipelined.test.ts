@@ -196,10 +196,11 @@ t.test("a BEGIN that is only prepared doesn't let a hidden write be repeated", a
 t.test("a write right behind a read on a follower goes to the leader", async (t) => {
   // This server has no extension that would report the level.
   const level = parameterStatus("quorate.read", "eventual");
-  const change = (chunk: Buffer): Buffer =>
-    chunk.includes("server_version\0")
-      ? Buffer.concat([chunk.subarray(0, -6), level, chunk.subarray(-6)])
-      : chunk;
+  const lasting = parameterStatus("quorate.settings_changes", "replication");
+  const change = (chunk: Buffer): Buffer => {
+    const added = chunk.includes("server_version\0") ? level : chunk.includes("stateful") && lasting;
+    return added ? Buffer.concat([chunk.subarray(0, -6), added, chunk.subarray(-6)]) : chunk;
+  };
   const [leader, follower] = [
     await startProxy(postgres.port, { change }),
     await startProxy(postgres.port, { change }),
@@ -225,4 +226,8 @@ t.test("a write right behind a read on a follower goes to the leader", async (t)
     passages.flatMap(({ sent }) => sent.match(/first|second|delete/g) ?? []);
   t.same(got(follower), ["first", "second", "first", "second"]);
   t.same(got(leader), ["delete", "delete"]);
+
+  await client.query("select 'stateful'");
+  await client.query("delete from t where false");
+  t.equal(got(leader).length, 3, "state that a read leaves on a follower doesn't keep the session there");
 });

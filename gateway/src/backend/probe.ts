@@ -5,7 +5,9 @@
 
 import { revocationsSql } from "@quorate/config/login-roles.ts";
 import { importSettingSql } from "@quorate/proto/tables/import-route.ts";
+import { quoteLiteral } from "@quorate/wire/quote.ts";
 import { pins } from "../facts/statement-facts.ts";
+
 import { serverNamePrefix } from "./statements.ts";
 
 const settingsFromCatalogue =
@@ -26,11 +28,16 @@ const extensionSql =
   "WHERE p.proname OPERATOR(pg_catalog.=) 'session_settings' AND n.nspname OPERATOR(pg_catalog.=) 'quorate' " +
   "AND p.prolang OPERATOR(pg_catalog.=) 13::pg_catalog.oid AND o.rolsuper";
 
-/** A digest of what the sessions of the role `r` in the database `d` begin with: settings and login triggers. */
+/**
+ * A digest of what the sessions of the role `r` in the database `d` begin with: login triggers, settings, and the roles
+ * that a startup parameter may choose.
+ */
 export const defaultsSql =
   "pg_catalog.concat(pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', " +
   "(SELECT pg_catalog.sum(pg_catalog.hashtextextended(s::pg_catalog.text, 0)) FROM pg_catalog.pg_db_role_setting s " +
-  "WHERE s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid]) AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid])))";
+  "WHERE s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid]) AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid])), r.rolsuper, " +
+  "(SELECT pg_catalog.sum(pg_catalog.hashtextextended(m::pg_catalog.text, 0)) FROM pg_catalog.pg_auth_members m " +
+  "WHERE NOT r.rolsuper AND pg_catalog.pg_has_role(r.oid, m.member, 'MEMBER')))";
 
 /**
  * Whether the extension is there, whether login event triggers are (from PostgreSQL 17 on), whose connection it is
@@ -63,7 +70,7 @@ export function probeSql(
   }
   let sql = settingsFromCatalogue + probeBase;
   if (customNames.size > 0) {
-    const list = [...customNames].map((name) => `'${name}'`).join(",");
+    const list = [...customNames].map((name) => quoteLiteral(name)).join(",");
     sql += `\nUNION ALL SELECT 's', n, pg_catalog.current_setting(n, true) FROM pg_catalog.unnest(ARRAY[${list}]::pg_catalog.text[]) n WHERE pg_catalog.current_setting(n, true) OPERATOR(pg_catalog.<>) ''`;
   }
   if (readFunctions) {

@@ -360,7 +360,11 @@ export class Branch implements Waiter {
     if (this.session.input.pausedForServer) {
       this.session.input.serverDrained();
     }
-    if (server.login.outdated || (server.state.usedTemp && hasTempBuffers(server))) {
+    if (
+      server.login.outdated ||
+      server.state.leftForGood ||
+      (server.state.usedTemp && hasTempBuffers(server))
+    ) {
       server.dismiss();
     } else {
       server.owner.release(server);
@@ -835,7 +839,8 @@ export class Branch implements Waiter {
     if (hasChanged && (pinning.unsure || session.transaction?.doesOther)) {
       pinning.expectMore();
     }
-    if (server.state.leftForGood) {
+    // On a follower, a pin would make all later writes of the session fail. That connection is closed instead.
+    if (server.state.leftForGood && (!server.reader || session.readOnly)) {
       pinning.pin(pins.lasting);
     }
     if (pinning.unsure || !pinning.none) {

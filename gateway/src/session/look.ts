@@ -29,10 +29,10 @@ function withShownLimit([shown, ...rows]: InternalResult["rows"]): InternalResul
 export function look(branch: Branch, server: Connection, done: () => void): void {
   const { pool, pinning } = branch;
   const { traits } = pool.known;
-  const ofStartup = [...branch.startup.forServer.values.keys()].filter((name) => name.includes("."));
+  const known = [...branch.startup.forServer.values.keys(), ...server.state.settings.values.keys()];
   const customNames = traits.listsSettings
     ? pool.known.customNames
-    : new Set([...pool.known.customNames, ...ofStartup]);
+    : new Set([...pool.known.customNames, ...known.filter((name) => name.includes("."))]);
   const readFunctions = pool.known.readFunctionsNow(pool.host.nowMs());
   const sql = probeSql(customNames, readFunctions, traits.listsSettings);
   const isLimited = server.reader && (server.state.settings.values.get(limitName) ?? "0") !== "0";
