@@ -233,6 +233,15 @@ t.test("a rollback to a savepoint of a lost transaction gets the error that can 
   }
 });
 
+t.test("the client hears that the settings of a lost transaction are undone", async (t) => {
+  const { setting, client } = await connected(t);
+  await client.query("set application_name = 'before'");
+  await client.query("begin; set timezone = 'Asia/Tokyo'; commit; begin; set application_name = 'inside'");
+  await loseIdle(setting);
+  const reports = readable(await client.query("rollback")).filter((line) => line.startsWith("S "));
+  t.same(reports, ["S application_name=before="]);
+});
+
 t.test("a huge error or notice is shortened, and the session goes on", async (t) => {
   const { client } = await connected(t);
   await client.query("begin; savepoint a");

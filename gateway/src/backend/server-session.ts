@@ -19,6 +19,9 @@ export class ServerSession {
   #startup: Settings = noSettings;
   #startupFrom: "login" | "extension" = "login";
   #reported: Reported = nothingReported;
+  #reportedWhenIdle: Reported = nothingReported;
+  /** Noted at the next statement, because a request's changes are applied only after its ReadyForQuery. */
+  #settingsWhenIdle: Settings | undefined;
   #settingsChanged = false;
   #usedTemp = false;
   #leftForGood = false;
@@ -33,6 +36,10 @@ export class ServerSession {
   is(status: number): void {
     this.#status = status;
     this.#statusSince = status;
+    if (status === txIdle) {
+      this.#reportedWhenIdle = this.#reported;
+      this.#settingsWhenIdle = undefined;
+    }
   }
 
   /** As `status` says, but it also counts the statements that have ended since then. */
@@ -41,6 +48,7 @@ export class ServerSession {
   }
 
   completed(effect: Effect): void {
+    this.#settingsWhenIdle ??= this.#settings;
     this.#statusSince = leavesBlockOpen(this.isInBlock, effect) ? txOpen : txIdle;
   }
 
@@ -102,6 +110,18 @@ export class ServerSession {
   /** The server's parameters, as it reports them. */
   get reported(): Reported {
     return this.#reported;
+  }
+
+  /** What it would report after a rollback. A request may have committed a setting before it began the open block. */
+  get reportedAfterRollback(): Reported {
+    let reported = this.#reported;
+    for (const [name, value] of this.#reportedWhenIdle.values) {
+      const key = name.toLowerCase();
+      if (this.#settings.values.get(key) === this.#settingsWhenIdle?.values.get(key)) {
+        reported = reported.with(name, value);
+      }
+    }
+    return reported;
   }
 
   reports(reported: Reported): void {

@@ -198,6 +198,9 @@ function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRo
   if (phase.kind === "restoring") {
     session.send(readyForQuery(phase.status));
   }
+  if (loss.transaction === "open") {
+    branch.tell(server.state.reportedAfterRollback); // drivers quote values and read dates by these
+  }
   const detail = server.lastWords?.detail;
   // In a pipeline, the other requests get the error that they would get alone.
   const usual = lossRowOf({ ...loss, finishesPrepared: false }).error?.(reason, detail);
