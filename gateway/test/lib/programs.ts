@@ -6,8 +6,11 @@ import { poll } from "@quorate/common";
 import { Random } from "@quorate/lab/random.ts";
 import type pg from "pg";
 import type { Connection } from "../../src/backend/connection.ts";
+import type { Message } from "./conversations/messages.ts";
+import * as say from "./conversations/messages.ts";
+import { comparable } from "./conversations/oracles.ts";
 import type { TestGateway } from "./gateway.ts";
-import { type Address, RawClient, readable, wire } from "./raw-client.ts";
+import { type Address, RawClient, readable } from "./raw-client.ts";
 
 export type Programs = {
   readonly direct: Address;
@@ -52,21 +55,8 @@ export function scatter(gateway: TestGateway, random: Random): void {
   }
 }
 
-/** The messages of one step, and how many ReadyForQuery it brings. */
-type Step = { readonly text: string; readonly messages: readonly Buffer[]; readonly ready: number };
-
-function simple(sql: string): Step {
-  return { text: sql, messages: [wire.query(sql)], ready: 1 };
-}
-
-function extended(random: Random, prepared: readonly string[]): Step {
-  const messages: Buffer[] = [];
-  const text: string[] = [];
-  const add = (what: string, bytes: Buffer) => {
-    text.push(what);
-    messages.push(bytes);
-  };
-  let ready = 0;
+function extended(random: Random, prepared: readonly string[]): Message[] {
+  const messages: Message[] = [];
   const parts = 1 + random.below(4);
   for (let part = 0; part < parts; part++) {
     const name = random.pick(["", "", "s1", "s2"]);
@@ -74,44 +64,30 @@ function extended(random: Random, prepared: readonly string[]): Step {
     const values = random.chance(0.9) && sql.includes("$1") ? [random.pick(["1", "2", "3", "x"])] : [];
     switch (random.below(8)) {
       case 0:
-        add(`parse ${name}: ${sql}`, wire.parse(name, sql));
+        messages.push(say.parse(name, sql));
         break;
       case 1:
-        add(`bind ${name}`, wire.bind("", name, values));
-        add("execute", wire.execute(""));
+        messages.push(say.bind("", name, values), say.execute(""));
         break;
       case 2:
-        add(`close ${name}`, wire.closeStatement(name));
+        messages.push(say.closeStatement(name));
         break;
       case 3:
-        add(`describe ${name}`, wire.describe("S", name));
+        messages.push(say.describeStatement(name));
         break;
       case 4:
-        add(`parse ${name}: ${sql}`, wire.parse(name, sql));
-        add(`bind ${name} to q`, wire.bind("q", name, values));
-        add("execute q, 2 rows", wire.execute("q", 2));
-        add("execute q", wire.execute("q"));
-        add("close q", wire.closePortal("q"));
+        messages.push(say.parse(name, sql), say.bind("q", name, values));
+        messages.push(say.execute("q", 2), say.execute("q"), say.closePortal("q"));
         break;
       default:
-        add(`parse ${name}: ${sql}`, wire.parse(name, sql));
-        add("describe", wire.describe("S", name));
-        add(`bind ${name} ${values}`, wire.bind("", name, values));
-        add("describe portal", wire.describe("P", ""));
-        add("execute", wire.execute(""));
+        messages.push(say.parse(name, sql), say.describeStatement(name), say.bind("", name, values));
+        messages.push(say.describePortal(""), say.execute(""));
     }
     if (random.chance(0.3)) {
-      add("sync", wire.sync());
-      ready++;
+      messages.push(say.sync);
     }
   }
-  add("sync", wire.sync());
-  return { text: text.join(", "), messages, ready: ready + 1 };
-}
-
-/** A Describe that fails may or may not have told the parameters before. */
-function comparable(lines: readonly string[]): string[] {
-  return lines.filter((line, at) => !(line.startsWith("t ") && lines[at + 1]?.startsWith("E ")));
+  return [...messages, say.sync];
 }
 
 /**
@@ -151,10 +127,10 @@ export async function runProgram(programs: Programs, seed: number): Promise<stri
         pairs[who] = await enter(who);
         continue;
       }
-      const { text, messages, ready } = random.chance(0.7)
-        ? simple(random.pick(statements))
-        : extended(random, prepared);
-      history.push(`${who}: ${text}`);
+      const sent = random.chance(0.7) ? [say.query(random.pick(statements))] : extended(random, prepared);
+      const messages = sent.map(({ bytes }) => bytes);
+      const ready = sent.filter(say.endsRequest).length;
+      history.push(`${who}: ${sent.map(({ text }) => text).join(", ")}`);
       direct.send(...messages);
       const wanted = comparable(readable(await direct.until(ready)));
       pooled.send(...messages);

@@ -17,7 +17,7 @@ export class RawClient {
   #wake: (() => void) | undefined;
   closed = false;
 
-  private constructor(socket: net.Socket) {
+  constructor(socket: net.Socket) {
     this.socket = socket;
     socket.setNoDelay(true);
     socket.on("data", (chunk: Buffer) => {
