@@ -242,6 +242,17 @@ t.test("the client hears that the settings of a lost transaction are undone", as
   t.same(reports, ["S application_name=before="]);
 });
 
+t.test("a session ends with its server if its pipeline has committed a temporary table", async (t) => {
+  const create = "create temp table scratch (a int)";
+  for (const texts of [[create, "begin"], [`begin; ${create}; commit; begin`]]) {
+    const { setting, client } = await connected(t);
+    client.send(...texts.map((text) => query(text)));
+    await client.until(texts.length);
+    await loseIdle(setting);
+    t.equal(await ask(client, query("rollback")), "57P01");
+  }
+});
+
 t.test("a huge error or notice is shortened, and the session goes on", async (t) => {
   const { client } = await connected(t);
   await client.query("begin; savepoint a");

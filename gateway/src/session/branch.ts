@@ -96,7 +96,8 @@ export class Branch implements Waiter {
 
   /** Nothing of the session is lost with this server. */
   survives(server: Connection): boolean {
-    return this.pinning.none || this.session.host.listeners.survives(this, server);
+    const { none, mayHaveLeftState } = this.pinning;
+    return none ? !mayHaveLeftState : this.session.host.listeners.survives(this, server);
   }
 
   // --- having a connection
@@ -670,6 +671,9 @@ export class Branch implements Waiter {
 
   completed(effect: Effect, rolledBack: boolean): void {
     const { pinning } = this;
+    if (effect.kind === "commit" && !rolledBack) {
+      pinning.noteCommit();
+    }
     switch (effect.kind) {
       case "discard-all":
         this.apply(["reset-all", { name: "role", value: null }]);
@@ -843,6 +847,7 @@ export class Branch implements Waiter {
     if (server.state.leftForGood && (!server.reader || session.readOnly)) {
       pinning.pin(pins.lasting);
     }
+    pinning.noteCommit();
     if (pinning.unsure || !pinning.none) {
       tellOfLeftovers(session);
     }

@@ -6,7 +6,7 @@ import { pins, probedPins } from "../facts/statement-facts.ts";
 export class Pinning {
   #pins = 0;
   #identity = "";
-  #unsure = false;
+  #doubt: "none" | "in this transaction" | "after a commit" = "none";
   #mayHaveMore = false;
   #notMade: Map<string, Statement> | undefined;
   #verbatim = false;
@@ -50,11 +50,24 @@ export class Pinning {
 
   /** What the session has left on the server has to be looked at after the transaction. */
   get unsure(): boolean {
-    return this.#unsure;
+    return this.#doubt !== "none";
+  }
+
+  /** In a pipeline, the next transaction begins before anybody has looked at what the last one has left. */
+  get mayHaveLeftState(): boolean {
+    return this.#doubt === "after a commit";
   }
 
   doubt(): void {
-    this.#unsure = true;
+    if (this.#doubt === "none") {
+      this.#doubt = "in this transaction";
+    }
+  }
+
+  noteCommit(): void {
+    if (this.unsure) {
+      this.#doubt = "after a commit";
+    }
   }
 
   /** What would be found wasn't looked for while there was another reason to stay. */
@@ -65,7 +78,7 @@ export class Pinning {
   }
 
   sure(): void {
-    this.#unsure = false;
+    this.#doubt = "none";
   }
 
   /** Names of prepared statements are passed on as they are: SQL PREPARE and EXECUTE can see them. */
@@ -97,7 +110,7 @@ export class Pinning {
   /** The session was cleaned. */
   clear(): void {
     this.#pins = 0;
-    this.#unsure = false;
+    this.#doubt = "none";
     this.#mayHaveMore = false;
     this.verbatimNoMore();
   }
