@@ -1,21 +1,26 @@
 // needs: postgres
 /**
  * Random sessions through a gateway must be like direct ones. In programs, several clients take turns and notice each
- * other. GATEWAY_FUZZ_PROGRAMS runs more of them, and GATEWAY_FUZZ_SEED begins elsewhere.
+ * other. In conversations, many clients run at once and meet faults. GATEWAY_FUZZ_PROGRAMS and
+ * GATEWAY_FUZZ_CONVERSATIONS run more of them, and GATEWAY_FUZZ_SEED begins elsewhere.
  */
 
 import type { Random } from "@quorate/lab/random.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
 import t from "tap";
+import { startRawStage } from "./lib/conversations/raw-stage.ts";
+import { Reference } from "./lib/conversations/reference.ts";
+import { Run } from "./lib/conversations/run.ts";
 import * as vocabulary from "./lib/conversations/vocabulary.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { onlyLeft, runProgram, scatter } from "./lib/programs.ts";
 
 const programs = Number(process.env["GATEWAY_FUZZ_PROGRAMS"] ?? 40);
+const conversations = Number(process.env["GATEWAY_FUZZ_CONVERSATIONS"] ?? 800);
 const firstSeed = Number(process.env["GATEWAY_FUZZ_SEED"] ?? 1);
 const clientCount = 4;
-const timeout = 180_000 + programs * 4_000;
+const timeout = 180_000 + programs * 4_000 + conversations * 200;
 t.setTimeout(timeout);
 
 t.test("sessions through the gateway are like direct ones", { timeout }, async (t) => {
@@ -50,5 +55,27 @@ t.test("sessions through the gateway are like direct ones", { timeout }, async (
     if (difference !== undefined) {
       break;
     }
+  }
+});
+
+t.test("every answer is true, whatever is lost", { timeout }, async (t) => {
+  const reference = await Reference.start();
+  t.teardown(() => reference.stop());
+  const run = new Run(await startRawStage(t), reference, {
+    firstSeed: 1 + (firstSeed - 1) * conversations,
+    conversations,
+    leaderChanges: 2,
+    lanes: 12,
+    maxFailures: 10,
+  });
+  await run.run();
+  for (const failure of run.failures) {
+    t.comment(failure);
+  }
+  t.comment(JSON.stringify(run.counts, undefined, 2));
+  t.equal(run.failures.length, 0, "no conversation got an untrue answer");
+  const faults = ["cuts before the server", "cuts before the answer", "errors 57P03, nothing committed"];
+  for (const what of [...faults, "leader changes by kill", "schema changes"]) {
+    t.ok(run.counts[what], `there were ${what}`);
   }
 });
