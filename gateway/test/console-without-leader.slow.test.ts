@@ -59,7 +59,7 @@ for (const authentication of [{ method: "trust" }, { method: "scram", user: "pos
         code: "0A000",
         message: /Quorate 0.2.0 runs on n1, but this release runs only/,
       });
-      leaders.set(viewWith("0.3.0"));
+      leaders.set(viewWith("0.4.0"));
       t.equal(leaders.view.followers.length, 1);
       await t.resolves(ask());
     },

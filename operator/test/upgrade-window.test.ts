@@ -91,7 +91,7 @@ async function reconcile(t: Test, release: string | undefined) {
 test("beside a node that is too old, nothing gets the new image, and the status names both ways", async (t) => {
   const { message, made } = await reconcile(t, "0.2.0");
   t.same(made, []);
-  t.match(message, /Quorate 0\.2\.0 runs on n1.*install the operator of 0\.3/);
+  t.match(message, /Quorate 0\.2\.0 runs on n1.*install the operator of 0\.4/);
   t.match(message, `kubectl delete deployment,pod -l ${labels.cluster}=shop`);
 });
 
@@ -100,5 +100,5 @@ test("the gateways don't get it before the nodes have been heard", async (t) => 
 });
 
 test("control: beside the last release, pods and gateways get it", async (t) => {
-  t.same((await reconcile(t, "0.3.0")).made, ["Pod", "Deployment"]);
+  t.same((await reconcile(t, "0.4.0")).made, ["Pod", "Deployment"]);
 });

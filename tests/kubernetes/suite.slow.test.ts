@@ -225,13 +225,13 @@ await t.test("a wrong image, then an upgrade of the operator and all pods", (t) 
   shop.underLoad(t, async () => {
     await shop.patch({ image: "quorate:missing" });
     t.equal((await shop.says(/Waiting for n\d+: .*quorate:missing/)).writes, "yes");
-    await lab.loadImage("quorate:next", { version: "0.3.1" });
+    await lab.loadImage("quorate:next", { version: "0.5.1" });
     await install(lab, "quorate:next");
     await shop.change({ image: null, pods: { resources: { requests: { memory: "400Mi" } } } });
     const { versions } = JSON.parse(await shop.quorate("status", "--json"));
     t.same(
       Object.values<{ sidecar: string }>(versions).map(({ sidecar }) => sidecar),
-      ["0.3.1", "0.3.1", "0.3.1"],
+      ["0.5.1", "0.5.1", "0.5.1"],
     );
     await until(
       "the old gateways to go",

@@ -143,5 +143,5 @@ t.test("a host whose release is too old is refused", async (test) => {
     code: "refused",
     message: /Quorate 0.2.0 runs on h1.*"quorate fleet upgrade"/,
   });
-  test.doesNotThrow(check("0.3.0"));
+  test.doesNotThrow(check("0.4.0"));
 });
