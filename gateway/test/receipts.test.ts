@@ -272,6 +272,9 @@ t.test("the leader dies after its followers have got the commits", async (t) => 
   const { thaw, answers } = await loseLeader(n1, [n2, n3], 100);
   const end = await n1.value("select pg_current_wal_flush_lsn()::text");
   await n1.untilValue(`select bool_and(sent_lsn >= '${end}')::text from pg_stat_replication`, "true");
+  // A walsender shows that position before it has handed the WAL to the kernel, which it has when it waits again.
+  const sendersWait = "select bool_and(wait_event is not null)::text from pg_stat_activity";
+  await n1.untilValue(`${sendersWait} where backend_type = 'walsender'`, "true");
   await n1.kill9();
   leaders.set(nobody);
   for (const go of thaw) {
