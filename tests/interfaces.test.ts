@@ -4,7 +4,7 @@ import { cpSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { runningRelease } from "@quorate/common";
-import { lastRelease, release02, releases } from "@quorate/lab/machines/releases.ts";
+import { lastRelease } from "@quorate/lab/machines/releases.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { fixturesOf, readFixtures } from "./interfaces/stored.ts";
@@ -27,7 +27,7 @@ test("this tree has a version of its own, in every package", async (t) => {
 });
 
 // The files of earlier releases are in sidecar/test/fixtures/ and cli/test/fixtures/.
-for (const { commit } of releases.slice(releases.indexOf(release02))) {
+for (const commit of ["0d60c136", "879591d1"]) {
   test(`the files that ${commit} has stored keep their meaning`, async (t) => {
     // A short path, because the node's sockets would lie below it.
     const dir = mkdtempSync(path.join(tmpdir(), "qf-"));

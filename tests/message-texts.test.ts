@@ -3,7 +3,7 @@
 import { execFileSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
-import { conditionInOldError, readLastExit } from "@quorate/common";
+import { readLastExit } from "@quorate/common";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
 import { textMatches } from "./lib/text-matches.ts";
@@ -47,7 +47,7 @@ const allowed: readonly string[] = [
 
 test("no code decides by the wording of our own messages, or by the name of a C function", async (t) => {
   const found = textMatches(sources);
-  t.ok(found.filter(({ place }) => readers.test(place)).length > 10, "the readers of old texts are found");
+  t.ok(found.filter(({ place }) => readers.test(place)).length > 3, "the readers of such texts are found");
   t.same(
     found.filter(
       ({ place, words }) => !readers.test(place) && !foreignReaders.test(place) && !allowed.includes(words),
@@ -83,19 +83,9 @@ test("no code decides by the wording of our own messages, or by the name of a C 
 /** The words that must stay, as the source has them, and the number of places that write them. */
 // biome-ignore-start lint/suspicious/noTemplateCurlyInString: these are pieces of source code
 const frozen: readonly (readonly [words: string, places: number])[] = [
-  // Releases 0.1 and 0.2 read these.
-  ["has no operation ${name}: upgrade the node", 1],
-  ["somebody else", 1],
-  ["major upgrade", 1],
-  ["cluster's token", 1],
+  // These are read where they are quoted.
   ["the certificate of ${name} is revoked", 1],
-  ['"it is missing"', 1],
   [": wait until it follows'", 1],
-  ["`no room for ", 2],
-  ["`the recovery", 1],
-  ["a workflow runs", 1],
-  [" is ${state.postgres}`", 1],
-  ["is no rule", 1],
   ['; Quorate keeps trying"', 4],
   // These are stored, or shown as a node's last exit.
   ["`exit code ${code}`", 1],
@@ -129,18 +119,7 @@ test("frozen texts keep their words", async (t) => {
   );
 });
 
-test("the texts of earlier releases are understood", async (t) => {
-  const errors = {
-    "this node's release has no operation trust: upgrade the node": "unknown_operation",
-    "somebody else has changed the secret app meanwhile": "concurrent_change",
-    "a major upgrade is under way: complete or cancel it first (docs/upgrade.md)": "major_upgrade",
-    "this sidecar answers only those who show the cluster's token (secrets/api.token)": "wrong_token",
-    "the certificate of n1 is revoked": "certificate_revoked",
-    "the repository can't be reached: unable to open path '/b': it is missing; check it": "directory_missing",
-    'cannot switch the workflow "w": it is still copying: wait until it follows': "not_following",
-    "the certificate of n1 is signed by an authority that was retired": undefined,
-  };
-  t.strictSame(Object.keys(errors).map(conditionInOldError), Object.values(errors));
+test("stored texts are understood", async (t) => {
   t.strictSame(
     ["exit code 1: out of shared memory", "exit code 0", "stopped (fast)", "killed by SIGKILL"].map(
       readLastExit,

@@ -2,7 +2,7 @@
 /** Code for a running peer is marked with that peer's release, and is deleted when the peer is too old (docs/internals/compatibility.md). */
 import { run } from "@quorate/common";
 import { isTooOld, oldestPeer } from "@quorate/common/upgrade-window.ts";
-import { lastRelease, releases } from "@quorate/lab/machines/releases.ts";
+import { lastRelease } from "@quorate/lab/machines/releases.ts";
 import { test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
 
@@ -32,7 +32,7 @@ test(`no code remains for peers before ${oldestPeer.release}`, async (t) => {
 });
 
 test("each marker names a release", async (t) => {
-  const known = releases.map(({ version }) => version.replace(/\.\d+$/, ""));
+  const known = [lastRelease.version.replace(/\.\d+$/, "")];
   t.same(
     markers.filter(({ release }) => !known.includes(release)),
     [],

@@ -1,7 +1,7 @@
 // needs: time
 /**
  * Every way to a rolling upgrade over too large a step is refused. The old nodes are stand-ins that only tell their
- * release; upgrade-every-step.slow.test.ts does the same with the real releases. The operator's test is in operator/test/.
+ * release.slow.test.ts does the same with the real releases. The operator's test is in operator/test/.
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -28,12 +28,12 @@ import { rulesetFile } from "@quorate/config/node-formats.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { allRows, perform } from "@quorate/control/operations/index.ts";
-import { forEveryRelease } from "@quorate/control/operations/row.ts";
+import { withoutReleaseCheck } from "@quorate/control/operations/row.ts";
 import { letPostgresRead, paths, shardsOf, writeCluster } from "@quorate/control/providers/local/files.ts";
 import { planCluster } from "@quorate/control/providers/local/plan.ts";
 import { writeShards } from "@quorate/control/providers/local/shard-files.ts";
 import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
-import { lastRelease, release02 } from "@quorate/lab/machines/releases.ts";
+import { lastRelease } from "@quorate/lab/machines/releases.ts";
 import { statusOf } from "@quorate/lab/samples/statuses.ts";
 import { type SidecarHandlers, serverCredentials, startSidecarServer } from "@quorate/proto";
 import { nodesKnownTo, releasesOf, whyNotBesideHosts } from "@quorate/proto/peer-releases.ts";
@@ -43,7 +43,7 @@ import { fixturesOf } from "./interfaces/stored.ts";
 
 const refusal = (names: string): RegExp =>
   new RegExp(
-    `Quorate 0.2.0 runs on ${names}, .*Nothing was changed.*install 0.4 and run its.*with a stop: stop all`,
+    `Quorate 0.3.0 runs on ${names}, .*Nothing was changed.*install 0.4 and run its.*with a stop: stop all`,
   );
 
 function directory(t: Test): string {
@@ -78,7 +78,7 @@ test("the oldest peer is the last release", async (t) => {
   t.equal(compareReleases(oldestPeer.release, lastRelease.version), 0, "raise oldestPeer after a release");
   t.equal(oldestPeer.sqlVersion, lastRelease.sqlVersion);
   t.ok(workTogether([lastRelease.version, runningRelease]));
-  t.notOk(workTogether([release02.version, runningRelease]));
+  t.notOk(workTogether(["0.3.0", runningRelease]));
   t.same(["0.1.0", "0.3.9", "0.4.0", "0.10.0", "1.0.0", ""].map(isTooOld), [
     true,
     true,
@@ -105,7 +105,7 @@ test("a node that hangs or is stopped is left out, and one that is slow is waite
     const onward = connect(port + 3, "127.0.0.1");
     pipeline(socket, onward, socket, () => undefined);
     if (++connections === 2) {
-      probed.resolve("0.2.0");
+      probed.resolve("0.3.0");
     }
   });
   await once(relay.listen(port + 4, "127.0.0.1"), "listening");
@@ -115,16 +115,16 @@ test("a node that hangs or is stopped is left out, and one that is slow is waite
     new Set(await releasesOf(nodes(4, 6))),
     new Set([
       { name: "n6", release: "0.4.0" },
-      { name: "n3", release: "0.2.0" },
+      { name: "n3", release: "0.3.0" },
     ]),
-    "also beside release 0.3, which has never checked its peers",
+    "also beside the last release, which accepts older ones",
   );
 });
 
 test("a node finds its peers in the record and in the ruleset that an earlier release has stored", async (t) => {
   for (const lost of ["state/record.json", "data/quorate/ruleset"]) {
     const node = path.join(directory(t), "n1");
-    cpSync(path.join(fixturesOf(release02.commit), "nodes/n1"), node, { recursive: true });
+    cpSync(path.join(fixturesOf("0d60c136"), "nodes/n1"), node, { recursive: true });
     rmSync(path.join(node, lost));
     const file = path.join(node, "sidecar.json");
     const known = nodesKnownTo(file, { ...loadSidecarConfig(file), dir: node });
@@ -156,7 +156,7 @@ test("a sidecar doesn't start beside a node that is too old", async (t) => {
   const cohort = [{ id: "n2", properties: { grpc: `127.0.0.1:${peerPort}` } }];
   writeFileSync(ruleset, `${"\0".repeat(48)}n2${JSON.stringify({ cohort })}`);
   t.has(await startSidecar(file, "--check"), { code: 0 }, "control: that node is stopped");
-  let release = "0.2.0";
+  let release = "0.3.0";
   await standIn(t, "n2", peerPort, () => release);
   const before = contentsOf(dir);
   t.match(await startSidecar(file), { code: 2, stderr: refusal("n2") });
@@ -180,7 +180,7 @@ test("unless that node has started after the others were upgraded", async (t) =>
     properties: { grpc: `127.0.0.1:${port}` },
   }));
   writeFileSync(ruleset, `${"\0".repeat(48)}n2${JSON.stringify({ cohort })}`);
-  await standIn(t, "n2", ports.n2, () => "0.2.0");
+  await standIn(t, "n2", ports.n2, () => "0.3.0");
   await standIn(t, "n3", ports.n3, () => runningRelease);
   t.has(await startSidecar(file, "--check"), { code: 0 });
 });
@@ -189,7 +189,7 @@ test("nor beside such a shard, nor with the PostgreSQL of such a release", async
   const { binDir, peerPort, file } = await localCluster(t);
   const control = path.join(binDir, "../share/extension/quorate.control");
   mkdirSync(path.dirname(control), { recursive: true });
-  writeFileSync(control, `default_version = '${release02.sqlVersion}'\n`);
+  writeFileSync(control, `default_version = '${"1.2"}'\n`);
   t.match(await startSidecar(file, "--check"), { code: 2, stderr: /before 0.4: set postgres.binDir/ });
   writeFileSync(control, `default_version = '${lastRelease.sqlVersion}'\n`);
   t.has(await startSidecar(file, "--check"), { code: 0 }, "control");
@@ -246,7 +246,7 @@ test("a fleet's host is refused if only a tenant's PostgreSQL is too old", async
   for (const cluster of ["asleep", "shop"]) {
     writeFileSync(path.join(host.served, cluster), "");
   }
-  let version = release02.sqlVersion;
+  let version = "1.2";
   await postgresStandIn(t, loadSidecarConfig(file), () => version);
   // On an overloaded machine, one answer may come too late to count.
   t.match(
@@ -259,7 +259,7 @@ test("a fleet's host is refused if only a tenant's PostgreSQL is too old", async
 
 test("the upgrade, its dry run and other changes are refused", async (t) => {
   const { dir, peerPort } = await localCluster(t);
-  await standIn(t, "n2", peerPort, () => "0.2.0");
+  await standIn(t, "n2", peerPort, () => "0.3.0");
   const reporter = { event: () => undefined };
   const before = contentsOf(dir);
   const expected = { code: "refused", message: refusal("n2") };
@@ -270,7 +270,7 @@ test("the upgrade, its dry run and other changes are refused", async (t) => {
   t.ok(await perform("status", { dir }, {}, reporter), "the status can still be seen");
   const rows = await allRows();
   t.same(
-    [...forEveryRelease].filter((name) => !(name in rows)),
+    [...withoutReleaseCheck].filter((name) => !(name in rows)),
     [],
     "each exempt operation exists",
   );
@@ -281,7 +281,7 @@ test("a command for all shards is refused if only another shard is too old", asy
   const home = writeShards({ dir, shards: 2, nodes: 1, basePort: await freePortRange(2) }, "/bin");
   for (const [at, { file }] of shardsOf(home).entries()) {
     for (const { id, ports } of file.nodes) {
-      await standIn(t, id, ports.grpc, () => (at === 0 ? lastRelease.version : "0.2.0"));
+      await standIn(t, id, ports.grpc, () => (at === 0 ? lastRelease.version : "0.3.0"));
     }
   }
   await t.rejects(perform("login revoke", { dir }, { name: "ann" }, { event: () => undefined }), {

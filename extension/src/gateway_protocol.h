@@ -3,9 +3,9 @@
  * gateway_protocol.h
  *	  The values in errors and notices by which a gateway makes decisions.
  *
- * docs/internals/shard-protocol.md describes the protocol.  Gateways of earlier releases
- * talk to this library during a rolling upgrade, so no value in this file may
- * ever change.  extension/test/gateway-protocol.json repeats the values, and
+ * docs/internals/shard-protocol.md describes the protocol.  A shard admits only gateways
+ * of its own version (updates.c), so what only shards send may change with that version.
+ * extension/test/gateway-protocol.json repeats the values, and
  * both the server and the gateway are tested against that file.  It also lists
  * the words of all questions, reports and orders.
  *
@@ -17,8 +17,7 @@
 /*
  * A notice names its channel in the field R, where PostgreSQL normally puts the
  * name of the C function.  RAISE cannot set that field, so a client's code
- * cannot forge such a notice.  The values look like function names because
- * they were function names in releases 0.1 and 0.2.
+ * cannot forge such a notice.
  */
 #define CHANNEL_SESSION			"shard_tell_gateway"
 #define CHANNEL_CLOCK			"tell_stamps"
@@ -49,7 +48,7 @@
 #define DETAIL_NOTHING_COMMITTED	"Nothing of the request was committed."
 #define DETAIL_PARTLY_COMMITTED		"Part of the request was committed."
 
-/* PEER(0.3): Its gateway loses the field "d" of an error that one of its own queries gets, and then reads the DETAIL. */
+/* A client that gets one of these errors sees its DETAIL. */
 #define DETAIL_OTHER_MAP_COMMITTED	"committed"
 #define DETAIL_LOST_RACE			"raced"
 #define DETAIL_NEEDS_BLOCK			"That takes a transaction block, and a gateway that relays it."

@@ -98,7 +98,6 @@ start_shmem(void)
 		memset(quorate_shared, 0, shared_size());
 		quorate_shared->lock = &GetNamedLWLockTranche(QUORATE_TRANCHE)[0].lock;
 		quorate_shared->file_lock = &GetNamedLWLockTranche(QUORATE_TRANCHE)[1].lock;
-		pg_atomic_init_u64(&quorate_shared->earlier_peer_at, 0);
 		pg_atomic_init_u64(&quorate_shared->paced_until, 0);
 		pg_atomic_init_u64(&quorate_shared->control_latch, 0);
 		SpinLockInit(&quorate_shared->refused_mutex);
@@ -152,6 +151,18 @@ quorate_wake_control(void)
 		SetLatch(latch);
 }
 
+static bool
+write_no_note(XLogRecPtr start, StringInfo note)
+{
+	return false;
+}
+
+/* PEER(0.4): It announces each change of the ruleset in a note, which we don't need. */
+static void
+skip_note(StringInfo note)
+{
+}
+
 static const QuorumRoutine routine = {
 	.evaluate = quorate_evaluate,
 	.peer_kind = peer_kind,
@@ -159,8 +170,8 @@ static const QuorumRoutine routine = {
 	.changed = quorate_wake_control,
 	.begin_peer_login = quorate_begin_peer_login,
 	.peer_role = quorate_peer_role,
-	.write_note = quorate_write_note,
-	.read_note = quorate_read_note,
+	.write_note = write_no_note,
+	.read_note = skip_note,
 };
 
 void

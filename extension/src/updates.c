@@ -8,6 +8,9 @@
  * sleep.  So a background worker runs the sidecar's SQL, in one transaction.
  * No guard of a shard applies to it: each shard is updated by itself.
  *
+ * The library knows only the SQL that it was built with, and a shard only the gateways
+ * of that version.  So a shard serves no client before its update, and no other gateway.
+ *
  * No extension declares quorate_sql_run_in_database(), because the sidecar
  * needs it before any update.  It declares it as a temporary function.
  *
@@ -82,7 +85,22 @@ quorate_define_sql_version(void)
 							   NULL, NULL, NULL);
 }
 
-/* We read an extension's tables by column numbers.  These hold while the first number of its version does. */
+/* Empty: the connection is no gateway's. */
+static const char *
+version_of_gateway(void)
+{
+	struct config_generic *probes = find_option("quorate_sharding.probes", false, true, ERROR);
+
+	/* PEER(0.4): Its gateways say only this, when they log in.  A client's SET must not close a pooled connection. */
+	if (probes != NULL && probes->source == PGC_S_CLIENT)
+		return "1.3";
+	return GetConfigOption("quorate_sharding.gateway", false, false);
+}
+
+/*
+ * For quorate_sharding.  We read its tables by column numbers, which hold while the first number of its version does.
+ * A superuser gets in before the update, because it may wait for a prepared transaction, or need a repair.
+ */
 void
 quorate_check_sql_version(Oid extension)
 {
@@ -92,6 +110,7 @@ quorate_check_sql_version(Oid extension)
 	HeapTuple	row;
 	bool		isnull;
 	const char *version = QUORATE_SQL_VERSION;
+	const char *gateway = version_of_gateway();
 
 	if (job != NULL)
 		return;					/* the sidecar asks for the version */
@@ -109,6 +128,17 @@ quorate_check_sql_version(Oid extension)
 						get_extension_name(extension), version),
 				 errdetail("This release has version %s.", QUORATE_SQL_VERSION),
 				 errhint("Install the newer release again.")));
+	if (gateway[0] != '\0' && strcmp(gateway, QUORATE_SQL_VERSION) != 0)
+		ereport(ERROR,
+				(errcode(ERRCODE_CANNOT_CONNECT_NOW),
+				 errmsg("this shard runs another release of Quorate than the gateway"),
+				 errhint("Finish the upgrade with \"quorate cluster upgrade\", and replace the gateways that you run yourself.")));
+	if (strcmp(version, QUORATE_SQL_VERSION) != 0 && (gateway[0] != '\0' || !superuser_arg(GetAuthenticatedUserId())))
+		ereport(ERROR,
+				(errcode(ERRCODE_CANNOT_CONNECT_NOW),
+				 errmsg("extension \"%s\" has version %s, but this shard needs version %s",
+						get_extension_name(extension), version, QUORATE_SQL_VERSION),
+				 errhint("The leader updates it by itself. If this lasts, see \"quorate status\".")));
 }
 
 /* A failed connection is FATAL, which nothing can catch. */

@@ -93,7 +93,6 @@ static const Case cases[] = {
 	{"the same without calls", {LIMITED}, {HELPER}, WAY_HERE, REASON_NO_OTHER_WAY},
 	{"only its scans can check a computed key", {LIMITED,.computes_keys = true}, {CUT_OFF, HELPER,.is_plain_read = true}, WAY_HERE, REASON_NO_OTHER_WAY},
 	{"it names nothing", {UNPINNED}, {WRITES, HELPER}, WAY_CALL, REASON_DOUBT},
-	{"the same in one of release 0.1", {UNPINNED}, {WRITES, HELPER,.is_of_first_version = true}, WAY_CALL, REASON_DOUBT},
 	{"the same, declined", {UNPINNED}, {WRITES, HELPER,.call_has_failed = true}, WAY_REFUSE, REASON_NAMES_NO_KEY},
 	{"the same without calls", {UNPINNED}, {HELPER}, WAY_REFUSE, REASON_NAMES_NO_KEY},
 	{"its premise is true", {PINNED,.values.premise_is_true = true}, {CUT_OFF, HELPER}, WAY_REFUSE, REASON_NAMES_NO_KEY},

@@ -26,6 +26,7 @@ import { done } from "./stats/table.ts";
 import { reachLeader } from "./takeover/reach-leader.ts";
 import type { Spread } from "./takeover/shared-commands.ts";
 import type { TakeoverHost, TakeoverSocket } from "./takeover/takeover-socket.ts";
+import { UpgradeTurn } from "./takeover/upgrade-turn.ts";
 import { type OpenPort, sharePorts, wantedPorts } from "./transport/ports.ts";
 import { makeWorker } from "./workers/make-worker.ts";
 import type { Worker } from "./workers/worker.ts";
@@ -181,6 +182,7 @@ class GatewayProcess {
   readonly #shards: OtherShards;
   readonly #rest: RestMount;
   readonly #monitoring: Monitoring;
+  readonly #turn = new UpgradeTurn();
   readonly #withShards = Promise.withResolvers<void>();
   /** The configuration that is in force. Its shards are those of the file and those that home has announced. */
   #config: Config;
@@ -224,6 +226,7 @@ class GatewayProcess {
     await this.#monitoring.open((port) => takeoverSocket?.mayHaveHeld(port) ?? false);
     if (takeoverSocket?.follows) {
       await reachLeader(this.#leaders, config, takeoverSocket.leaderBefore, log);
+      await this.#awaitTurn(takeoverSocket);
     }
     this.#areWorkersStarting = true;
     const workers = await startWorkers({
@@ -260,6 +263,20 @@ class GatewayProcess {
     await takeoverSocket?.serve(this.#forTakeover(workers));
     await this.#monitoring.openLate();
     return this.#running(workers);
+  }
+
+  /** Without sidecars nobody could say when. */
+  async #awaitTurn(takeoverSocket: TakeoverSocket): Promise<void> {
+    const oldPid = takeoverSocket.otherRelease;
+    if (oldPid !== undefined && servesShards(this.#config) && this.#leaders.sidecars !== undefined) {
+      this.#options.log.info(
+        { oldPid },
+        'the process before this one keeps its clients until "quorate cluster upgrade" switches the shards over',
+      );
+      if (!(await this.#turn.wait(oldPid))) {
+        takeoverSocket.outlive();
+      }
+    }
   }
 
   // --- the configuration
@@ -332,7 +349,7 @@ class GatewayProcess {
 
   /** Another process that still has clients is asked by itself, so nothing is passed on to it. */
   async #answerSidecar(words: readonly string[]): Promise<Answered> {
-    return (await this.#workers?.command(words)) ?? { error: "it is starting" };
+    return this.#turn.answer(words) ?? (await this.#workers?.command(words)) ?? { error: "it is starting" };
   }
 
   // --- monitoring

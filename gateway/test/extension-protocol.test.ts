@@ -2,7 +2,6 @@
 /** The gateway's side of docs/internals/shard-protocol.md. regress/test/gateway-protocol.test.ts has the shard's side. */
 import { globSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { releases } from "@quorate/lab/machines/releases.ts";
 import { message } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readError } from "@quorate/wire/errors.ts";
@@ -129,10 +128,6 @@ function releasesOnPage(heading: string): Record<string, string> {
 }
 
 test("the table of messages agrees with the shard, the gateway and the protocol's page", async (t) => {
-  const versions: string[] = [
-    ...releases.map(({ version }) => version),
-    JSON.parse(read("package.json")).version,
-  ];
   for (const group of groups) {
     const listed = vectors.messages[group];
     const words = Object.keys(listed);
@@ -140,11 +135,6 @@ test("the table of messages agrees with the shard, the gateway and the protocol'
     const files = gateway.flatMap((pattern) => globSync(`gateway/src/${pattern}`, { cwd: root }));
     t.same(differencesInShard(group, words), { unlisted: [], unused: [] }, `${group} of the shard`);
     t.same(releasesOnPage(heading), listed, `${group} on the page`);
-    t.same(
-      Object.values(listed).filter((since) => !versions.some((version) => version.startsWith(`${since}.`))),
-      [],
-      `${group} name releases`,
-    );
     if (group === "questions") {
       t.same(questionKinds.toSorted(), words.toSorted(), "questions of the gateway");
     } else {

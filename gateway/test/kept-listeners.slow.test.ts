@@ -3,7 +3,6 @@
 import { poll, sleep } from "@quorate/common";
 import { expectOk, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
 import { untilApplied } from "@quorate/lab/servers/dropped-tail.ts";
-import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import { startShardServer } from "@quorate/lab/servers/shards.ts";
 import type pg from "pg";
 import t, { type Test } from "tap";
@@ -360,16 +359,6 @@ t.test(
     t.same((await listeners[0]?.client.query("show work_mem"))?.rows, [{ work_mem: "6MB" }]);
   },
 );
-
-t.test("a next leader that knows no vouchers, as one of release 0.3, ends the sessions", async (t) => {
-  const [gateway, plain] = [await startGateway(t), await startPostgres()];
-  t.teardown(() => plain.stop());
-  const listener = await gateway.connect("listen jobs");
-  await switchOver([gateway]);
-  gateway.leaders.set({ ...nobody, leader: { node: "n3", term, host: "127.0.0.1", port: plain.port } });
-  await untilEnded([listener]);
-  t.match(listener.errors[0], /^57P01 notifications may have been lost.*can't rule out/);
-});
 
 t.test("in a sharded database, triggers on all shards notify right after home's change", async (t) => {
   const other = await startShardServer(t, { settings });

@@ -69,7 +69,7 @@ async function cutShort(
       await told; // The leader changes only after the whole transaction.
     }
   } else if (how === "taken back") {
-    // PEER(0.3): Only a leader that doesn't say what it holds has its running writes cancelled.
+    // Only a leader that doesn't say what it holds has its running writes cancelled.
     const ticket = t.intercept(busy.login, "ticket", { value: undefined, configurable: true });
     leaders.set({ ...leaders.view, holding: true });
     await poll(async () => !(await waiters()).includes(pid), { what: "its cancellation", timeoutMs: 60_000 });

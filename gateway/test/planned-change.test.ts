@@ -1,6 +1,6 @@
 // needs: postgres
 /** A planned change of the leader: requests are held or taken back. One server plays each leader in turn. */
-// PEER(0.3): It has no extension, so running writes are taken back. Without that, these cases need a leader that holds.
+// It has no extension, so running writes are taken back. Without that, these cases need a leader that holds.
 
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";

@@ -203,14 +203,3 @@ test("transactions with one snapshot on three shards", async (t) => {
     t.same(await counts("pg_locks where mode = 'SIReadLock'"), [0, 0, 0]);
   });
 });
-
-test("until all nodes have the release, SERIALIZABLE stays on one shard", async (t) => {
-  const app = await (await startShards(t, { sqlVersion: "1.1" })).client();
-  await app.query(schema);
-  t.equal(await run(app, "set default_transaction_isolation = serializable"), "ok");
-  for (const text of [`begin; ${get(1)}; ${get(2)}`, "select sum(balance) from accounts", "select total()"]) {
-    t.equal(await run(app, text), "0A000", text);
-    await app.query("rollback");
-  }
-  t.equal(await run(app, `begin; ${add(2, 1)}; commit`), "ok");
-});

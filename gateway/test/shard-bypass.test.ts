@@ -65,7 +65,7 @@ test("past the gateway", async (t) => {
     t.equal(await outcome(direct, "vacuum analyze"), "undefined");
     t.equal(await outcome(direct, "select count(*) from single, copied"), "0", "other tables are whole");
     const named = "set local application_name = 'quorate materializer'; select count(*) from halves";
-    t.equal(await outcome(direct, named), "1", "Quorate's own sessions, also those of release 0.1");
+    t.equal(await outcome(direct, named), "1", "Quorate's own sessions");
     const user = new pg.Client({ host: home.socketDirectory, port: 5432, user: "app", database: "app" });
     await user.connect();
     t.equal(await outcome(user, named).finally(() => user.end()), "QR012", "but not a user's workflow");

@@ -109,7 +109,7 @@ for (const [name, messagesOf] of Object.entries(protocols)) {
     t.same(trips(), ["s1: SET; SET; UPDATE", "s1: UPDATE"], "the first shard gets its guards once");
     await run("COMMIT");
 
-    // PEER(0.3): Its shards don't send the notice "begun".
+    // A shard that hasn't sent the notice "begun" is asked.
     shards.tellsBegun = false;
     await run("BEGIN", add(1));
     trips();

@@ -1,10 +1,9 @@
 // needs: postgres
-/** Helpers of declared code work where they are right, and what releases 0.1 and 0.2 have stored keeps its meaning. */
-import { codeOf } from "@quorate/common";
-import { dropMapSql, loadMapSql, mapObstaclesSql, saveMapSql } from "@quorate/sharding/sql/shard-map-copy.ts";
-import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
-import type pg from "pg";
-import { type Test, test } from "tap";
+/** Helpers of declared code work where they are right, and a shard of an earlier release serves once it is updated. */
+import { codeOf, poll } from "@quorate/common";
+import { oldestPeer } from "@quorate/common/upgrade-window.ts";
+import pg from "pg";
+import { test } from "tap";
 import { startShards, withoutCalls } from "./lib/shards.ts";
 
 /** The first value of the last statement, or the SQLSTATE. */
@@ -110,224 +109,73 @@ test("helpers of declared code", async (t) => {
   });
 });
 
-/** `versions`: those that its extension has before a major upgrade. */
-async function databaseOfFirstRelease(t: Test, versions: readonly string[]): Promise<void> {
-  const shards = await startShards(t, {
-    sqlVersion: "1.0",
-    asksForOneShard: false,
-    settings: ["wal_level = logical"],
+test("a shard serves nobody but the superuser before its update, and a gateway holds its clients", async (t) => {
+  const { servers, client, updateEach } = await startShards(t, { sqlVersion: oldestPeer.sqlVersion });
+  const directly = async (user: string, options = ""): Promise<string | undefined> => {
+    const host = servers[1]?.socketDirectory ?? "";
+    const session = new pg.Client({ host, port: 5432, database: "app", user, options });
+    await session.connect();
+    return outcome(session, "select 1").finally(() => session.end());
+  };
+  t.same([await directly("app"), await directly("postgres")], ["57P03", "1"]);
+  const held = client().then(async (app) => {
+    await app.query(shop);
+    await app.query(rows);
+    return outcome(app, "select count(*) from projects");
   });
-  const { servers, onEach, updateEach } = shards;
-  const client = await shards.client();
-  await client.query(shop);
-  await client.query(rows);
-  await client.query(`create table counters (k int, v int); create unlogged table cache (k int);
-    select quorate.shard_table('counters', 'k'), quorate.shard_table('cache', 'k');
-    create function positive() returns trigger language plpgsql as
-      $$ begin if (select min(v) from added) < 0 then raise check_violation; end if; return null; end $$;
-    create trigger positive after insert on counters referencing new table as added execute function positive();
-    create function title(p int) returns text language sql stable as 'select title from projects where id = p';
-    select quorate.shard_function('title(int)', 'p'); ${helper("select title from projects where id = -t")}`);
-  const s2 = servers[1] as (typeof servers)[0];
-  const directly = async (text: string, options = ""): Promise<string | undefined> => {
-    const session = await s2.connect(options, "app");
-    return outcome(session, text).finally(() => session.end());
-  };
-  await directly("select pg_create_logical_replication_slot('cdc', 'test_decoding')");
-
-  for (const version of versions) {
-    await updateEach(`alter extension quorate_sharding update to '${version}'`);
-    t.same(
-      [
-        await outcome(client, "insert into counters values (1, 1), (2, 2)"),
-        await outcome(client, "insert into counters values (1, 1), (2, -2)"),
-        await outcome(client, "select caller(2)"),
-        await directly("select title from projects where tenant = 2"),
-        await directly("select count(*) > 0 from pg_logical_slot_get_changes('cdc', null, null)"),
-      ],
-      ["undefined", "23514", "null", "p2", "true"],
-      `its programs work with version ${version}`,
+  const hasRefused = (at: number) =>
+    poll(
+      async () => /this shard needs version.*\n.*\n.*dathasloginevt/.test((await servers[at]?.log()) ?? ""),
+      {
+        what: "a refusal of the gateway",
+        timeoutMs: 60_000,
+      },
     );
-  }
-  for (const options of ["-c quorate_sharding.one_shard=off", "-c application_name=pg_cron"]) {
-    t.equal(await directly("select count(*) from projects", options), "QR012", options);
-  }
-  t.equal(await directly("select count(*) from projects; select lo_unlink(1)"), "QR012", "as vacuumlo would");
-  const checkNewRules = async (): Promise<void> => {
-    for (let n = 1; n <= 8; n++) {
-      t.equal(
-        await outcome(client, `select title(${100 + n})`),
-        `p${n}`,
-        "a false declaration no longer counts",
-      );
-    }
-    await updateEach("select count(quorate.convert_table(t)) from quorate.unconverted_tables() t");
-    t.same(await onEach("select relpersistence from pg_class where relname = 'cache'"), ["p", "p"]);
-  };
-  if (versions.includes("1.2")) {
-    await checkNewRules();
-  }
-
-  // A major upgrade gives the extension and all functions new ids.
-  const [s1Id = "", s2Id = ""] = (await onEach("select quorate.own_identifier()")).map(String);
-  for (const server of servers) {
-    const session = await server.connect(`${asPlainOption} -c search_path=pg_catalog`, "app");
-    t.same((await session.query(mapObstaclesSql(["s1", "s2"]))).rows, []);
-    const [{ text }] = (await session.query(saveMapSql)).rows;
-    await session.query(dropMapSql);
-    await session.query(loadMapSql(text, { s1: s1Id, s2: s2Id })).finally(() => session.end());
-  }
-  t.same(
-    [
-      await outcome(client, "insert into counters values (1, 1), (2, 2)"),
-      await outcome(client, "select caller(2)"),
-      await directly("select title from projects where tenant = 2"),
-    ],
-    ["undefined", "null", "p2"],
-    "its programs work after a major upgrade",
-  );
-  await checkNewRules();
-
-  await client.query(`drop trigger positive on counters;
-    alter table counters add filling text, alter filling set default repeat('x', 4300000);
-    create trigger positive after insert on counters referencing new table as added execute function positive()`);
-  t.equal(
-    await outcome(client, "insert into counters values (1, 1), (2, 2)"),
-    "0A000",
-    "control: a new trigger, with too many rows to fire once",
-  );
-}
-
-test("a database of release 0.1", (t) => databaseOfFirstRelease(t, ["1.0", "1.1", "1.2"]));
-
-test("the same, if a major upgrade comes before the last update", (t) => databaseOfFirstRelease(t, ["1.1"]));
-
-async function whileOnlyHomeIsUpdated(t: Test, app: pg.Client): Promise<void> {
-  const warnings: string[] = [];
-  app.on("notice", ({ message = "" }) => warnings.push(message));
-  const counters = "select seq_scan + n_tup_ins >= 0 from pg_stat_user_tables where relname = 'projects'";
-  t.equal(await outcome(app, counters), "true", "a monitor gets home's statistics, as before the upgrade");
-  t.match(warnings, { length: 1, 0: /not been updated yet, such as "s2"/ });
-  await app.query("set client_min_messages = error");
-  t.equal(await outcome(app, "select count(*) > 0 from pg_stat_activity"), "true");
-
-  await app.query("begin; insert into projects values (1, 101), (2, 102)");
-  t.equal(
-    await outcome(app, "declare c cursor for select id from projects order by id desc for update; fetch c"),
-    "102",
-    "a cursor can lock rows of both shards",
-  );
-  await app.query("rollback");
-}
-
-test("a shard that release 0.2 has added gives no rows to a client that hasn't asked", async (t) => {
-  const { servers, client, updateEach } = await startShards(t, { sqlVersion: "1.0", asksForOneShard: false });
-  await (await client()).query(shop);
-  await updateEach("alter extension quorate_sharding update to '1.1'");
-  // An added shard is restored from home's dump. That keeps the ids of tables, and makes the keys in the order of their names.
-  const added = await (servers[1] as (typeof servers)[0]).connect(asPlainOption, "app");
-  await added
-    .query(`set event_triggers = off; do $$
-      declare
-        definition text := (select pg_get_constraintdef(oid) from pg_constraint where conname = 'decisions_pkey');
-      begin
-        execute 'alter table quorate.decisions drop constraint decisions_pkey, add ' || definition;
-      end $$`)
-    .finally(() => added.end());
-  for (const version of ["1.1", "1.2"]) {
-    await updateEach(`alter extension quorate_sharding update to '${version}'`);
-    const found = servers.map(async (server) => {
-      const session = await server.connect("", "app");
-      return outcome(session, "select count(*) from projects").finally(() => session.end());
-    });
-    t.same(await Promise.all(found), ["0", "QR012"], version);
-    if (version === "1.1") {
-      await updateEach("alter extension quorate_sharding update to '1.2'", 1);
-      await t.test("while only home is updated", async (t) => whileOnlyHomeIsUpdated(t, await client()));
-    }
+  const update = "alter extension quorate_sharding update";
+  await hasRefused(0);
+  await updateEach(update, 1);
+  await hasRefused(1);
+  await updateEach(update);
+  t.equal(await held, "12", "the client gets no error, also while only home is updated");
+  t.equal(await directly("app"), "1");
+  for (const options of ["-c quorate_sharding.probes=on", "-c quorate_sharding.gateway=1.999"]) {
+    t.equal(await directly("postgres", options), "57P03", `a gateway of another release: ${options}`);
   }
 });
 
-/** The second shard is busier than home, and a transaction of home with the id of its first row has failed. */
-async function databaseOfSecondRelease(t: Test, versions: readonly string[]): Promise<void> {
-  const settings = ["wal_level = logical", "autovacuum = off"];
-  const { servers, client, onEach, updateEach } = await startShards(t, {
-    sqlVersion: "1.1",
-    role: "replication",
-    settings,
-  });
-  const app = await client();
-  const warnings: unknown[] = [];
-  app.on("notice", ({ message }) => warnings.push(message));
-  await app.query(`create table outbox (org int not null, tx bigint not null default txid_current(), body text);
-    create table versions (org int not null, n int); create schema cdc; create unlogged table cdc.cache (org int not null);
-    create table parents (org int not null, id int primary key); create table kids (org int not null, parent int references parents);
-    select quorate.shard_table(t::regclass, 'org') from unnest('{outbox,versions,cdc.cache,parents,kids}'::text[]) t`);
-  await app.query("insert into parents values (1, 1); insert into cdc.cache values (1), (2)");
-  await updateEach("create publication cdc for tables in schema cdc");
-  await app.query("select pg_create_logical_replication_slot('feed', 'pgoutput')");
+test("transaction ids that a shard has given by itself keep their meaning", async (t) => {
+  const settings = ["autovacuum = off"];
+  const { servers, client, updateEach } = await startShards(t, { settings });
   const [home, s2] = servers;
+  const before = await client();
+  await before.query(`create table outbox (org int not null, tx bigint not null default txid_current(), body text);
+    select quorate.shard_table('outbox', 'org')`);
+  // As release 0.2 left them: s2 is busier than home, and a transaction of home with the id of its first row has failed.
+  const store = async (body: string): Promise<string | undefined> => {
+    const session = await s2?.connect("", "app");
+    const sql = `insert into outbox values (2, pg_current_xact_id()::text::bigint, '${body}') returning tx`;
+    return session && outcome(session, sql).finally(() => session.end());
+  };
   await s2?.sql("do $$ begin for i in 1..200 loop perform txid_current(); commit; end loop; end $$");
   await home?.sql("do $$ begin for i in 1..400 loop perform txid_current(); rollback; end loop; end $$");
-  await app.query("insert into outbox (org, body) values (2, 'first')");
-  // That is more than home skips in one transaction.
-  await s2?.sql(`create temp table scratch (n int); do $$ begin for i in 1..25000 loop
-    begin insert into scratch values (i); exception when division_by_zero then null; end; end loop; end $$`);
-  const last = await outcome(app, "insert into outbox (org, body) values (2, 'old') returning tx");
-  const bound = await outcome(app, "insert into versions values (2, 0) returning xmin");
-  await s2?.sql("do $$ begin for i in 1..9 loop perform txid_current(); commit; end loop; end $$");
-  await app.query("update versions set n = 1 where org = 2");
-  const statusOfOld = "select txid_status(tx) from outbox where org = 2 and body = 'old'";
-  t.equal(await outcome(app, statusOfOld), "committed", "while the update is pending");
+  await store("first");
+  await s2?.sql("do $$ begin for i in 1..900 loop perform txid_current(); commit; end loop; end $$");
+  const last = Number(await store("old"));
+  const noted = `insert into quorate.own_ids select ${last + 10}, true from quorate.shard where name = 's2'`;
+  await updateEach(noted);
+  for (const server of servers) {
+    await server.sql("select pg_terminate_backend(pid, 60000) from pg_stat_activity where usename = 'app'");
+  }
+  const app = await client();
+  const insert = "insert into outbox (org, body) values (2, 'new')";
+  t.equal(await outcome(app, `begin; ${insert}`), "40001", "no lower id is stored while home hasn't skipped");
+  await app.query("rollback");
 
-  for (const version of versions) {
-    await updateEach(`alter extension quorate_sharding update to '${version}'`);
-  }
-  await updateEach("select count(quorate.convert_table(t)) from quorate.unconverted_tables() t");
-  const isStraight = versions.length === 1;
+  await updateEach(`select quorate.skip_ids(${last + 10})`, 1);
   const bodies = "select string_agg(body, ' ' order by tx) from outbox where org = 2";
-  t.equal(
-    await outcome(app, `select n from versions where org = 2 and xmin::text::bigint > ${bound}`),
-    "1",
-    "a stored bound for xmin holds, although its row has changed",
-  );
-  if (isStraight) {
-    await app.query(
-      "begin; select txid_current(); insert into outbox (org, body) values (2, 'early'); commit",
-    );
-    t.equal(await outcome(app, `${bodies} and txid_status(tx) = 'committed'`), "first old early");
-    await app.query("delete from outbox where org = 2 and body = 'early'");
-  }
   t.equal(await outcome(app, `${bodies} and tx < txid_snapshot_xmin(txid_current_snapshot())`), "first old");
   t.equal(await outcome(app, "select txid_status(tx) from outbox where body = 'old'"), "committed");
-  await app.query("insert into outbox (org, body) values (2, 'new')");
+  await app.query(insert);
   t.equal(await outcome(app, `${bodies} and tx > ${last}`), "new", "new ids are above the stored ones");
-  t.equal(
-    await outcome(
-      app,
-      `begin; insert into outbox (org, body) values (2, 'held');
-        declare c cursor with hold for select body from outbox where org = 2 order by tx desc; commit; fetch c`,
-    ),
-    "held",
-  );
-  t.equal(await outcome(app, "close c; select txid_status(max(tx)) from outbox where org = 2"), "committed");
-  t.equal(await outcome(app, "delete from cdc.cache returning true"), "true");
-  t.same(await onEach("select count(*)::int from pg_publication_tables"), [0, 0], "it isn't published");
-  t.same(warnings, []);
-
-  const isHomes = async (): Promise<string | undefined> =>
-    outcome(
-      app,
-      `select '${await outcome(app, "select pg_current_wal_lsn()")}' <= pg_current_wal_insert_lsn() from pg_replication_slots`,
-    );
-  t.equal(await isHomes(), String(isStraight), "the position keeps the meaning that it last had");
-  t.equal(await outcome(app, "show quorate.auto_far_keys"), isStraight ? "off" : "on");
-  const cross = "insert into kids values (2, 1) returning true";
-  t.equal(await outcome(app, cross), isStraight ? "23503" : "true", "so does a row of another key's parent");
-  await app.query("set quorate.auto_far_keys = on; set quorate_sharding.feed_positions = on");
-  t.same([await isHomes(), await outcome(app, cross)], ["false", "true"], "unless the owner says otherwise");
-}
-
-test("a database that comes straight from release 0.2", (t) => databaseOfSecondRelease(t, ["1.3"]));
-
-test("one that comes through release 0.3", (t) => databaseOfSecondRelease(t, ["1.2", "1.3"]));
+  t.equal(await outcome(app, `${bodies} and txid_status(tx) = 'committed'`), "first old new");
+});

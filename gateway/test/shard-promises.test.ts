@@ -1,6 +1,5 @@
 // needs: postgres
 /** What a shard can't answer from its own rows is an error, and a STABLE function has its statement's snapshot. */
-import { readFileSync } from "node:fs";
 import { codeOf, poll } from "@quorate/common";
 import type pg from "pg";
 import { test } from "tap";
@@ -307,17 +306,30 @@ test("promises of shards", async (t) => {
     },
   );
 
-  await t.test("the program with such a cursor that ran on release 0.1 gives all its rows", async (t) => {
-    const read = (name: string) =>
-      readFileSync(new URL(`../../tests/upgrade-programs/${name}`, import.meta.url), "utf8");
-    const [setup = "", run = ""] = read("sharded/stable-function-in-cursor.sql").split("-- Run\n");
-    await a.query(setup.replace(/^\\ir .*/m, () => read("shop.sql")));
-    const rows: unknown[] = [];
-    for (const text of run.trim().split("\n")) {
-      rows.push(...(await a.query({ text, rowMode: "array" })).rows.map(String));
-    }
-    t.same(rows, ["1,3", "2,3", "8", "3,3", "4,3"]);
-  });
+  await t.test(
+    "such a cursor gives all its rows, although its client reads between two fetches",
+    async (t) => {
+      await a.query(`create table chores (tenant int not null); select quorate.shard_table('chores', 'tenant');
+      create table notes (id int primary key);
+      create function chores_of(p int) returns bigint language plpgsql stable as
+        'begin return (select count(*) from chores where tenant = p); end'`);
+      await a.query(`insert into notes select generate_series(1, 8);
+      insert into chores select i from generate_series(1, 8) i, generate_series(1, 3)`);
+      const declare = "declare c cursor for select id, chores_of(id) from notes order by id";
+      const rows: unknown[] = [];
+      for (const text of [
+        "begin",
+        declare,
+        "fetch 2 from c",
+        "select count(*) from chores",
+        "fetch 2 from c",
+        "commit",
+      ]) {
+        rows.push(...(await a.query({ text, rowMode: "array" })).rows.map(String));
+      }
+      t.same(rows, ["1,3", "2,3", "24", "3,3", "4,3"]);
+    },
+  );
 
   await t.test("a procedure's COMMIT ends its transactions on the other shards", async (t) => {
     await a.query(`create procedure work() ${code(`found := total(); commit; ${pause}; found := total()`)}`);

@@ -4,7 +4,7 @@
  * answers of one server.
  */
 import { poll } from "@quorate/common";
-import { cancelRequest, int32Bytes, message } from "@quorate/wire/build.ts";
+import { cancelRequest, message } from "@quorate/wire/build.ts";
 import { fe } from "@quorate/wire/codec.ts";
 import { type Test, test } from "tap";
 import type { SettableLeaderSource } from "../src/route/leader-source.ts";
@@ -82,23 +82,6 @@ async function needsRest(t: Test, twins: Twins, steps: readonly Step[], fails = 
   await twins.same(t, steps, fails);
   requests.restore();
   return requests().some(({ args }) => args[0].includes("quorate: the rest"));
-}
-
-/** A request for pieces as a gateway of release 0.3 sends it. A shard answers it as one of that release answers both. */
-function withoutMerging(request: Buffer): Buffer {
-  const parts: Buffer[] = [];
-  for (let at = 0; at < request.length; at += parts.at(-1)?.length ?? 0) {
-    parts.push(request.subarray(at, at + 1 + request.readInt32BE(at + 1)));
-  }
-  const hasNoRound = (part: Buffer) =>
-    part[0] === fe.bind && part.length > 20 && part.readInt32BE(part.length - 10) === -1;
-  return Buffer.concat(
-    parts.map((part) =>
-      hasNoRound(part)
-        ? message(fe.bind, part.subarray(5, -10), int32Bytes(1), "0", part.subarray(-6))
-        : part,
-    ),
-  );
 }
 
 test("small reads of all shards", { timeout: 300_000 }, async (t) => {
@@ -224,40 +207,6 @@ test("small reads of all shards", { timeout: 300_000 }, async (t) => {
       inBinary("select count(*), count(*), sum(small) from t", 0, 1, 0),
       "select count(distinct id), coalesce(sum(id) filter (where id < 0), '0') from t",
     ]);
-  });
-
-  await t.test("beside a shard of release 0.3", async (t) => {
-    const { request, pass } = ShardSession.prototype;
-    const reads = ["select id from t order by at, id limit 9", "select count(*) from t"];
-    for (const old of [["s1"], ["s3"], ["s1", "s2", "s3"]]) {
-      await merged(t, reads);
-      const patch = t.capture(
-        ShardSession.prototype,
-        "request",
-        function (this: ShardSession, bytes, options) {
-          const isOld = old.includes(this.shard) && bytes.includes("quorate.pieces()");
-          return request.call(this, isOld ? withoutMerging(bytes) : bytes, options);
-        },
-      );
-      const fastPatch = t.capture(
-        ShardSession.prototype,
-        "pass",
-        function (this: ShardSession, ...[bytes, start, end, ...rest]: Parameters<typeof pass>) {
-          const given = bytes.subarray(start, end);
-          const sent =
-            old.includes(this.shard) && given.includes("quorate.pieces()") ? withoutMerging(given) : given;
-          pass.call(this, sent, 0, sent.length, ...rest);
-        },
-      );
-      await same(t, [...reads, ...reads, "begin", ...reads, "commit"]);
-      t.equal(
-        patch().filter(({ args }) => args[0].includes("quorate: the rest")).length,
-        6,
-        `rests beside ${old}`,
-      );
-      patch.restore();
-      fastPatch.restore();
-    }
   });
 
   await t.test("the fast path", async (t) => {

@@ -114,7 +114,7 @@ export class World {
   #waits: readonly string[] = [];
   #hasBackupSecret = false;
   readonly cohorts = new Map<string, Cohort>();
-  /** Of each pod. The image "broken" doesn't start, and "0.1" is of that release. */
+  /** Of each pod. The image "broken" doesn't start, and "0.1" and "0.4" are of those releases. */
   readonly #images = new Map<string, string | undefined>();
   /** Pods that were made before the cluster had shards. They lack the list of shards. */
   readonly #beforeShards = new Set<string>();
@@ -219,6 +219,7 @@ export class World {
     return {
       ...cohort,
       id: cohort.leader,
+      isEarlier: this.#images.get(cohort.leader) === "0.4",
       formerIds: [],
       isSettingUnfinished: cohort.isSettingUnfinished === true,
       jobs: this.jobs,
@@ -307,7 +308,11 @@ export class World {
       !this.isSuspended || ["wake", "delete", undefined].includes(action?.kind),
       "a step needs a leader, but the cluster is suspended",
     );
-    if (action?.kind === "wake") {
+    if (action?.kind === "together") {
+      for (const each of action.actions) {
+        this.#act(each);
+      }
+    } else if (action?.kind === "wake") {
       this.isSuspended = false;
     } else if (action?.kind === "record") {
       this.cohorts.get(action.shard)?.recordedIds.push(action.node.id);

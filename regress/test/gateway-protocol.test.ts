@@ -2,6 +2,7 @@
 /** The shard's side of docs/internals/shard-protocol.md: a real server sends what the gateway's test reads. */
 import { readFileSync } from "node:fs";
 import { poll } from "@quorate/common";
+import { sqlVersion } from "@quorate/common/upgrade-window.ts";
 import type pg from "pg";
 import { test } from "tap";
 import { keyOn, Session, startShards } from "../lib/shards.ts";
@@ -29,8 +30,7 @@ test("the server's constants are those of the vectors", async (t) => {
   );
 });
 
-const asGateway =
-  "-c quorate.report_settings=on -c quorate_sharding.probes=on -c quorate_sharding.calls=on -c quorate.calls=off";
+const asGateway = `-c quorate.report_settings=on -c quorate_sharding.gateway=${sqlVersion} -c quorate.calls=off`;
 
 test("a shard sends the vectors", async (t) => {
   const { server, s2, everywhere } = await startShards(t);
@@ -88,7 +88,7 @@ test("a shard sends the vectors", async (t) => {
   const block = (body: string): string => `do $$ begin ${body}; end $$`;
   const open = "begin isolation level repeatable read; set local quorate.stamp = 'open 1'";
   const orphan = `insert into children values (${keyOn.s2}, 1)`;
-  const withoutProbes = asGateway.replace("probes=on", "probes=off");
+  const withoutProbes = asGateway.replace(`gateway=${sqlVersion}`, "gateway=");
   const withCalls = asGateway.replace("calls=off", "calls=on");
   const asks = { event: "Quorate", by: "cancel" } as const;
   // Numbers differ from run to run, so `varies` says what the message looks like.
@@ -110,7 +110,6 @@ test("a shard sends the vectors", async (t) => {
     begun: {
       text: "begin isolation level repeatable read; set local lock_timeout = '2s'; select 1",
       varies: /^begun 1 2000 0 \d{10}\.\d{6} on s2: \d+$/,
-      options: `${asGateway} -c quorate_sharding.texts=on`,
     },
     changed: {
       text: "select quorate.is_unchanged('0 s1', false)",

@@ -4,6 +4,7 @@
  * be listed as waiting for the other. The test plays the gateway.
  */
 import { on } from "node:events";
+import { sqlVersion } from "@quorate/common/upgrade-window.ts";
 import { test } from "tap";
 import { keyOn, Session, startShards } from "../lib/shards.ts";
 
@@ -14,17 +15,8 @@ test("a probe waits for a holder only while others pass over its own row", async
   );
   const connect = async () =>
     new Session(
-      await server.connect(
-        "-c quorate.report_settings=on -c quorate_sharding.probes=on -c quorate_sharding.calls=on",
-        "s2",
-      ),
+      await server.connect(`-c quorate.report_settings=on -c quorate_sharding.gateway=${sqlVersion}`, "s2"),
     );
-  const ofRelease02 = await server.connect(
-    "-c quorate.report_settings=on -c quorate_sharding.probes=on",
-    "s2",
-  );
-  await t.rejects(ofRelease02.query("set quorate.map = '1'"), { code: "0A000" }, "a gateway that is too old");
-  await ofRelease02.end();
   const [asker, gateway] = [await connect(), await connect()];
   await asker.run(`set quorate.map = '${await s2.value("select quorate.map_version()")}'`);
   const notices = on(asker.client, "notice");

@@ -1,9 +1,8 @@
 // needs: postgres
-/** Our WAL is stock WAL, and nodes of release 0.3 miss no ruleset because of that (docs/internals/protocol.md). */
-import { cp, readFile, rm, writeFile } from "node:fs/promises";
-import { endianness } from "node:os";
+/** Our WAL is stock WAL, and the ruleset records of releases up to 0.3 can still be read (docs/internals/protocol.md). */
+import { cp, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
-import { poll, run, runAsPostgres } from "@quorate/common";
+import { run, runAsPostgres } from "@quorate/common";
 import { type Cluster, expectOk, makeCluster, type Server } from "@quorate/lab/servers/cluster.ts";
 import { repoint, stockBin, untilSql } from "@quorate/lab/servers/stock.ts";
 import { majority, threeNodes } from "@quorate/lab/servers/three-nodes.ts";
@@ -36,9 +35,6 @@ const changeRules = async (leader: Server, term: number, version: number) =>
 
 const untilApplied = (server: Server, version: number) =>
   server.untilStatus(`ruleset ${version}`, ({ ruleset }) => ruleset?.version === version);
-
-const untilLogged = (server: Server, text: string) =>
-  poll(async () => (await server.log()).includes(text), { what: `"${text}"`, timeoutMs: 60_000 });
 
 /** The ruleset records after a position, each as "stock" or "old". */
 async function recordsAfter(server: Server, lsn: string | null | undefined): Promise<string[]> {
@@ -118,26 +114,34 @@ test("stock PostgreSQL recovers the directory of a killed leader, and decodes it
   );
 });
 
-/** Restarts a follower. As "earlier" it doesn't say that it reads stock records, as release 0.3 doesn't. */
-async function comeBack(server: Server, leader: Server, term: number, as: "earlier" | "current") {
-  if (server.isRunning()) {
-    await server.stop();
-  }
-  await server.start();
-  const conninfo = leader.conninfoFor(server.id) + (as === "earlier" ? "\\ -cquorate_peer.notes=off" : "");
-  expectOk(await server.ask({ cmd: "follow", term, leader: leader.id, conninfo }));
-}
+/** A function that writes a ruleset as releases up to 0.3 did: version 12 of term 10, with the resource manager 140. */
+const oldWriter = `#include "postgres.h"
+#include "access/xloginsert.h"
+#include "fmgr.h"
+PG_MODULE_MAGIC;
+PG_FUNCTION_INFO_V1(write_old_ruleset);
+Datum write_old_ruleset(PG_FUNCTION_ARGS) {
+  static struct { uint64 version; uint32 term, rulelen, textlen; char rest[${majority.length + 2}]; }
+    record = { 12, 10, ${majority.length}, 2, "${majority}{}" };
+  XLogBeginInsert();
+  XLogRegisterData((char *) &record, 20 + sizeof(record.rest));
+  PG_RETURN_INT64(XLogInsert(140, 0));
+}`;
 
-async function buildOldWalLibrary({ dir }: Cluster): Promise<string> {
+/** Returns the directory of the modules quorate_old_wal and old_writer. */
+async function buildModules({ dir }: Cluster): Promise<string> {
   const directory = path.join(dir, "library");
   await cp(path.join(repoRoot, "extension/stock"), directory, { recursive: true });
+  await writeFile(path.join(directory, "old_writer.c"), oldWriter);
   // An installation may name compilers and their options that this machine lacks.
   const options = [`PG_CONFIG=${path.join(bin, "pg_config")}`, "CC=gcc", "CFLAGS=-fPIC", "with_llvm=no"];
-  await run("make", ["-C", directory, ...options], { timeoutMs: 120_000 });
-  return path.join(directory, "quorate_old_wal");
+  await run("make", ["-C", directory, "MODULES=quorate_old_wal old_writer", ...options], {
+    timeoutMs: 120_000,
+  });
+  return directory;
 }
 
-test("old records are written only while a node of 0.3 may need them, and are read for ever", async (t) => {
+test("old records are read for ever, and never written", async (t) => {
   const cluster = await makeCluster({ nodes: 3 });
   t.teardown(() => cluster.dispose());
   const [n1, n2, n3] = ["n1", "n2", "n3"].map((id) => cluster.node(id)) as [Server, Server, Server];
@@ -145,102 +149,33 @@ test("old records are written only while a node of 0.3 may need them, and are re
     await writeFile(path.join(server.data, "quorate_resource_manager"), "140\n");
     await server.start();
   }
-  await untilSql(n1);
-  const start = await n1.value("select pg_last_wal_replay_lsn()");
+  const modules = await buildModules(cluster);
   await cluster.lead("n1", 10, majority, ["n2", "n3"]);
-  await n1.sql("create extension pg_walinspect; create table t (a int)");
+  await n1.sql(`create extension pg_walinspect; create table t (a int);
+    create function write_old_ruleset() returns bigint language c as '${modules}/old_writer'`);
   await changeRules(n1, 10, 11);
-  await untilApplied(n3, 11);
-  t.same(await recordsAfter(n1, start), ["stock", "stock"], "a new cluster");
+  await untilApplied(n2, 11);
   const stock = await stockServer(t, baseBackupOf(n1));
 
   const since = await n1.value("select pg_current_wal_flush_lsn()");
-  await comeBack(n3, n1, 10, "earlier");
-  await untilLogged(n1, "a node runs an earlier release");
+  await untilSql(n2);
   await n2.sql("select pg_wal_replay_pause()");
   await n2.untilValue("select pg_get_wal_replay_pause_state()", "paused");
-  const { lsn } = await changeRules(n1, 10, 12);
+  await n1.sql("select write_old_ruleset(); insert into t values (1)");
   await untilApplied(n3, 12);
-  t.same(
-    await recordsAfter(n1, since),
-    ["old", "old"],
-    "when a node has gone back: a repetition, and the change",
-  );
-
+  const lsn = await n1.value("select pg_current_wal_flush_lsn()");
   await n2.untilValue(`select (pg_last_wal_receive_lsn() >= '${lsn}')::text`, "true");
-  await n3.stop();
+  await n1.kill9();
   const { tailRulesets } = expectOk(await n2.ask({ cmd: "fence", term: 20 }));
   t.match(tailRulesets?.at(-1), { version: 12 }, "an old record that isn't replayed is reported");
-  await n1.kill9();
-  await n1.start();
-  await cluster.lead("n2", 20, majority, ["n1"]);
-  t.same(await recordsAfter(n2, lsn), ["old"], "the next leader goes on with them while that node is down");
+  await cluster.lead("n2", 20, majority, ["n3"]);
+  t.same(await recordsAfter(n2, since), ["old", "stock"], "the next leader writes a stock record");
 
-  await comeBack(n3, n2, 20, "current");
-  await untilApplied(n3, 20);
-  // A request wakes the control worker, as a sidecar's would.
-  await poll(async () => (await n2.status()) && (await n2.log()).includes("stock PostgreSQL can replay"), {
-    what: "the turn to stock records",
-    timeoutMs: 60_000,
-    intervalMs: 250,
-  });
-  await changeRules(n2, 20, 21);
-  t.same(await recordsAfter(n2, lsn), ["old", "stock", "stock"], "they end when the node is upgraded");
-
-  await n2.sql("insert into t values (1)");
   await stock.configure(`primary_conninfo = 'host=${n2.socketDirectory} port=5432 user=postgres'`);
   await stock.launch();
   t.equal(await stock.exited(), 1);
   t.match(await stock.log(), /resource manager with ID 140 not registered/, "stock stops at an old record");
-  await stock.configure(`shared_preload_libraries = '${await buildOldWalLibrary(cluster)}'`);
+  await stock.configure(`shared_preload_libraries = '${modules}/quorate_old_wal'`);
   await stock.launch();
   await stock.untilValue("select count(*) from t", "1");
-});
-
-test("release 0.3 gets no log in which it would skip a change of the rules", async (t) => {
-  const cluster = await threeNodes(t);
-  const [n1, n3] = [cluster.node("n1"), cluster.node("n3")];
-  const format = async (): Promise<number> =>
-    (await readFile(path.join(n3.data, "quorate/ruleset")))[`readUInt32${endianness()}`](4);
-  const received = (lsn: string | null | undefined) => `select (pg_last_wal_receive_lsn() >= '${lsn}')::text`;
-
-  await n3.stop();
-  const missed = await changeRules(n1, 2, 3);
-  await comeBack(n3, n1, 2, "earlier");
-  await untilLogged(n3, 'node "n3" runs an earlier release of Quorate');
-  await untilSql(n3);
-  t.not(await n3.value(received(missed.lsn)), "true", "a node that was down is refused");
-  await comeBack(n3, n1, 2, "current");
-  await untilApplied(n3, 3);
-  t.equal(await format(), 1, "0.3 can open its data when it has applied the change");
-
-  await untilSql(n3);
-  await n3.sql("select pg_wal_replay_pause()");
-  await n3.untilValue("select pg_get_wal_replay_pause_state()", "paused");
-  const { lsn } = await changeRules(n1, 2, 4);
-  await n3.untilValue(received(lsn), "true");
-  t.equal(await format(), 2, "but not while the change is only in its log");
-  await n3.kill9();
-  await n3.start();
-  t.match(expectOk(await n3.ask({ cmd: "fence", term: 2 })), {
-    ruleset: { version: 3 },
-    tailRulesets: [{ version: 4 }],
-  });
-  t.equal(await format(), 2, "nor after a crash");
-  await cluster.follow("n3", "n1", 2);
-  await untilApplied(n3, 4);
-  t.equal(await format(), 1);
-
-  await n3.stop();
-  await changeRules(n1, 2, 5);
-  await untilApplied(cluster.node("n2"), 5);
-  await n1.kill9();
-  await n1.start();
-  const { position } = expectOk(await n1.ask({ cmd: "fence", term: 9 }));
-  await writeFile(n3.logFile, "");
-  await n3.start();
-  const conninfo = `${n1.conninfoFor("n3")}\\ -cquorate_peer.notes=off`;
-  n3.ask({ cmd: "fetch", term: 9, from: "n1", conninfo, target: position }).catch(() => undefined);
-  await untilLogged(n3, 'node "n3" runs an earlier release of Quorate');
-  t.pass("a candidate can't fetch such a log either, not even from a server that has restarted");
 });

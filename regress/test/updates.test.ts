@@ -49,19 +49,12 @@ test("an updated database has the objects of a fresh one", async (t) => {
     ...lines.filter((line) => !fresh.includes(line)).map((line) => `only when updated: ${line}`),
   ];
 
-  // Each earlier version is made from the script of 1.0, and one row records that. This fails if the row is missing.
-  const forgetBeginning = `with gone as (delete from quorate.first_objects where object = 1 returning 1)
-    select 1 / count(*) from gone`;
   const earlier = releasedSqlVersions(repoRoot).filter((version) => version !== currentSqlVersion(repoRoot));
   for (const version of earlier) {
-    const steps = [create(`version '${version}'`), update, forgetBeginning];
+    const steps = [create(`version '${version}'`), update];
     t.same(differences(await catalogAfter(...steps)), [], `from ${version}`);
   }
-  t.same(
-    differences(await catalogAfter(create("version '1.0'"), asFirst, update, forgetBeginning)),
-    [],
-    "from the first 1.0",
-  );
+  t.same(differences(await catalogAfter(create("version '1.0'"), asFirst, update)), [], "from the first 1.0");
 
   const materialize = `create table source (a int); create table target (a int); create view query as table source;
     insert into quorate.materialized values ('copy', '{}', 'source', 'target', 'query');

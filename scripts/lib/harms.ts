@@ -56,7 +56,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   "a restore after a recovery follows the wrong history": ["lib/backup/test/histories.test.ts"],
   "an upgrade of Quorate loses data": [
     "tests/upgrade.test.ts",
-    "tests/upgrade-programs.test.ts",
+    "tests/upgrade-shards.test.ts",
     ...raw("updates"),
   ],
   "a major upgrade of PostgreSQL loses data": ["tests/in-place.test.ts"],

@@ -40,8 +40,6 @@ const builders = {
     }
   },
   "earlier-release": () => runProgram("test-tools/lab/src/machines/releases.ts"),
-  "release-0.2": () => runProgram("test-tools/lab/src/machines/releases.ts", "--release", "0.2.0"),
-  "earlier-releases": () => runProgram("test-tools/lab/src/machines/releases.ts", "--all"),
   "active-record": () => installSystemPackages({ also: ["ruby-activerecord", "ruby-pg"] }),
   "extension-headers": () =>
     installSystemPackages({ also: catalogue.flatMap(({ configure }) => configure?.packages ?? []) }),

@@ -1,6 +1,7 @@
 /** Released SQL scripts never change, and the next version has a place for every change (sql/README.md). */
 import { appendFileSync, cpSync, globSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import { sqlVersion } from "@quorate/common/upgrade-window.ts";
 import { lastRelease } from "@quorate/lab/machines/releases.ts";
 import { type Test, test } from "tap";
 import { repoRoot } from "../lib/repo.ts";
@@ -29,6 +30,7 @@ const edit = (root: string, file: string): void => appendFileSync(path.join(root
 test("no released script has changed", async (t) => {
   t.same(changedSqlScripts(repoRoot), [], 'for a change, begin a version: "npm run sql-version begin"');
   t.ok(releasedSqlVersions(repoRoot).includes(lastRelease.sqlVersion), "the last release's are frozen");
+  t.equal(sqlVersion, currentSqlVersion(repoRoot), "raise sqlVersion in lib/common/src/upgrade-window.ts");
 });
 
 test("control: a change of any kind of script is found, and freezing again doesn't hide it", async (t) => {

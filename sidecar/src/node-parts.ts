@@ -138,7 +138,8 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
   });
   const peers = () => recordStore.peers;
   const materializer = new Materializer({ file, postgres, status, peers, wrote, logger });
-  const extensions = new ExtensionUpdater({ config, postgres, node, recordStore, logger });
+  const shard = (): ShardRole["service"] => shards.service;
+  const extensions = new ExtensionUpdater({ config, postgres, node, recordStore, shard, logger });
   const slots = slotSyncOf(context, core);
   const questions = new SuspendQueries(postgres, config.replication.user, () => shards.isShard);
   const inspector = new Inspector({ ...context, node, unnoticed: (work) => questions.unnoticed(work) });
@@ -148,7 +149,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     recordStore,
     questions,
     forbidden: () => (isUpgrading() ? "a major upgrade is under way" : undefined),
-    shard: () => shards.service,
+    shard,
     runsWorkflow: () => materializer.isRunning,
     // A job may be working on a shard that is no member yet, and whose use nobody asks about.
     busy: () => list.keepsAwake().concat((shards.isShard && jobs.busy) || []),

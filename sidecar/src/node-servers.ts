@@ -104,7 +104,7 @@ export async function listenHttp(context: NodeContext, parts: NodeParts) {
       tls: config.tls,
       token,
       status,
-      serves: () => pooler === undefined || pooler.release !== undefined,
+      serves: () => pooler?.serves ?? true,
       hasRetired: () => twin.hasRetired,
       registry,
       routes: isMachine

@@ -70,14 +70,11 @@ export class Watchers {
     return this.#watchers.size;
   }
 
-  /** The gateways that watch this node. Those of 0.1 and 0.2 take no questions, so `doctor` names them as gaps. */
+  /** The gateways that watch this node. */
   get gateways(): WatchingGateway[] {
-    return [...this.#watchers.values()].flatMap(({ request: { watcher, answersAs } }): WatchingGateway[] => {
-      if (answersAs) {
-        return [{ name: answersAs, answers: true }];
-      }
-      return /^gateway-\d+$/.test(watcher) ? [{ name: watcher, answers: false }] : [];
-    });
+    return [...this.#watchers.values()].flatMap(({ request: { answersAs } }) =>
+      answersAs ? [{ name: answersAs, answers: true }] : [],
+    );
   }
 
   /** Has a gateway run a command of its console. The question goes with a status, and `answered` gets the reply. */

@@ -123,10 +123,6 @@ DECLARE
 			OR EXISTS (SELECT FROM pg_index i WHERE i.indrelid = t.relation AND i.indisexclusion)
 		ORDER BY t.relation::text COLLATE "C");
 BEGIN
-	-- After a return to an earlier release, the library doesn't tell older snapshots that rows have moved home.
-	IF current_setting('quorate.sql_version', true) IN ('1.0', '1.1', '1.2') THEN
-		RETURN '{}';
-	END IF;
 	-- If no rows can move now, quorate.key_obstacles() refuses it.
 	lost := lost || ARRAY(SELECT t.relation::oid FROM (SELECT * FROM quorate.without_key(scope) OFFSET 0) t WHERE quorate.deal_again(t.relation));
 	RETURN CASE WHEN lost = '{}' THEN lost ELSE quorate.place_again(lost) END;

@@ -72,10 +72,7 @@ CREATE FUNCTION quorate.lease_oids() RETURNS oid
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 AS $$
 BEGIN
-	-- After a return to an earlier release, the library lacks this function.
-	IF current_setting('quorate.sql_version', true) NOT IN ('1.0', '1.1') THEN
-		PERFORM quorate.keep_growth_out();
-	END IF;
+	PERFORM quorate.keep_growth_out();
 	RETURN coalesce(pg_sequence_last_value('quorate.oid_leases'), 1000000000)::oid;
 END
 $$;

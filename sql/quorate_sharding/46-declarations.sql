@@ -93,30 +93,3 @@ BEGIN
 	WHERE f.function = ANY (scope) AND f.position IS NOT NULL;
 END
 $$;
-
--- The functions and statement triggers that release 0.1 has created, see extension/src/sharding/catalog/first_version.c.
--- The object 1 stands for the shard itself, whose address that release has printed.
--- The object 2 says that the database keeps the defaults from before version 1.2, see catalog/earlier_rules.c there.
-CREATE TABLE quorate.first_objects (object oid PRIMARY KEY);
-
--- These two carry the list to a new shard or another major version, where the objects have other ids.
-CREATE FUNCTION quorate.export_first_objects() RETURNS jsonb
-LANGUAGE SQL STABLE SET search_path = pg_catalog, pg_temp
-RETURN jsonb_build_object(
-	'shard', EXISTS (SELECT FROM quorate.first_objects f WHERE f.object = 1),
-	'defaults', EXISTS (SELECT FROM quorate.first_objects f WHERE f.object = 2),
-	'functions', ARRAY(SELECT p.oid::regprocedure::text FROM quorate.first_objects f JOIN pg_proc p ON p.oid = f.object),
-	'triggers', ARRAY(
-		SELECT format('%I ON %s', g.tgname, g.tgrelid::regclass) FROM quorate.first_objects f JOIN pg_trigger g ON g.oid = f.object));
-
-CREATE FUNCTION quorate.import_first_objects(objects jsonb) RETURNS void
-LANGUAGE SQL SET search_path = pg_catalog, pg_temp
-BEGIN ATOMIC
-	INSERT INTO quorate.first_objects
-	SELECT 1::oid WHERE objects->'shard' = 'true'
-	UNION SELECT 2::oid WHERE objects->'defaults' = 'true'
-	UNION SELECT p.oid FROM pg_proc p WHERE p.oid::regprocedure::text IN (SELECT jsonb_array_elements_text(objects->'functions'))
-	UNION SELECT g.oid FROM pg_trigger g
-	WHERE format('%I ON %s', g.tgname, g.tgrelid::regclass) IN (SELECT jsonb_array_elements_text(objects->'triggers'))
-	ON CONFLICT DO NOTHING;
-END;

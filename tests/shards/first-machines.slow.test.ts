@@ -2,13 +2,12 @@
 // timeout: 40 minutes
 /**
  * Machines get their first shard by tokens, under load, and then all its machines are replaced, and all shards
- * are restored. Nobody edits a file, not of a standalone gateway either. With QUORATE_FROM_RELEASE release 0.1 has made home.
+ * are restored. Nobody edits a file, not of a standalone gateway either.
  */
 import { writeFileSync } from "node:fs";
 import { readBackupCopy } from "@quorate/config/cluster-backup.ts";
 import { machineFiles, secretFiles } from "@quorate/config/machine-files.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
-import { ensureRelease, release01 } from "@quorate/lab/machines/releases.ts";
 import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { type Test, test } from "tap";
 import { LoopbackMachines } from "../lib/loopback-machines.ts";
@@ -76,29 +75,10 @@ async function restore(t: Test, file: string, moment: string, wanted: unknown[])
 }
 
 test("machines get their first shard", async (t) => {
-  const release = process.env["QUORATE_FROM_RELEASE"] && (await ensureRelease(release01));
-  const machines = await LoopbackMachines.start(t, 3, true, release || undefined);
+  const machines = await LoopbackMachines.start(t, 3, true);
   const at = commandsAt(machines);
   const before: Growing = { url: "", quorate: at };
   const json = async (...words: string[]) => JSON.parse(await done(before, ...words, "--json"));
-  if (release) {
-    t.match(await at("shard", "add", "--accept-limits"), { code: 1, stderr: /cluster upgrade/ });
-    machines.release = undefined;
-    await Promise.all([1, 2, 3].map((machine) => machines.powerOff(machine)));
-    for (const machine of [1, 2, 3]) {
-      machines.boot(machine);
-    }
-    await machines.until("a whole cluster with updated extensions", async () => {
-      const { nodes } = await json("status");
-      const [version] = await machines.sql(
-        1,
-        "select extversion from pg_extension where extname = 'quorate'",
-      );
-      return (
-        version !== "1.0" && nodes.filter(({ streaming }: { streaming: boolean }) => streaming).length >= 2
-      );
-    });
-  }
   await done(before, "policy", "set", "two-zones");
   const urlOfAll = (await done(before, "url")).trim();
   const on = { ...before, url: firstOf(urlOfAll) };

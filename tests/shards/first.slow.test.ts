@@ -1,15 +1,13 @@
 // needs: postgres, alone
 // timeout: 40 minutes
 /**
- * A local cluster gets its first shard under load, or one database that is its own only shard. With QUORATE_FROM_RELEASE
- * release 0.1 has made it.
+ * A local cluster gets its first shard under load, or one database that is its own only shard.
  */
 import { chmodSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
-import { freePortRange, poll, run } from "@quorate/common";
+import { freePortRange, poll } from "@quorate/common";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
-import { ensureRelease, release01 } from "@quorate/lab/machines/releases.ts";
 import { type Test, test } from "tap";
 import { endedAt } from "../lib/interrupted.ts";
 import {
@@ -48,19 +46,8 @@ const withUrl = async (on: Local): Promise<Local> => ({ ...on, url: (await done(
 async function start(t: Test, nodes: number, ...more: string[]): Promise<Local> {
   const on = await prepare(t);
   const up = ["up", "--detach", "--nodes", String(nodes), ...on.place, ...more];
-  if (process.env["QUORATE_FROM_RELEASE"] === undefined) {
-    await done(on, ...up);
-    return withUrl(on);
-  }
-  const { node, root, launcher } = await ensureRelease(release01);
-  await run(node, [path.join(root, launcher), ...up, "--dir", on.dir], limits);
-  const { url } = await withUrl(on);
-  t.match(await on.quorate("shard", "add", "--accept-limits"), { code: 1, stderr: /cluster upgrade/ });
-  await done(on, "down");
-  await done(on, "up", "--detach");
-  const sql = "select extversion from pg_extension where extname = 'quorate'";
-  await poll(async () => (await valuesAt(url, sql))[0] !== "1.0", { what: "the update", ...limits });
-  return { ...on, url };
+  await done(on, ...up);
+  return withUrl(on);
 }
 
 const backUp = (on: Local) =>

@@ -1,8 +1,7 @@
 // needs: postgres
-/** What shards know about a load and about release 0.1 outlasts changes of the cluster. Followers and reindexing, too. */
+/** What shards know about a load outlasts changes of the cluster. Followers and reindexing, too. */
 import { codeOf, poll } from "@quorate/common";
 import { gatewayUrl, openCluster } from "@quorate/control/providers/local/files.ts";
-import { shareFirstObjects } from "@quorate/control/shards/first-objects.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { test } from "tap";
@@ -116,46 +115,23 @@ test("two shards with followers", async (t) => {
     t.equal(await onFollower(`xmin::text::bigint >= ${higher + 50}`), "0A000", "control: a number of home");
   });
 
-  await t.test(
-    "a new shard knows the triggers of release 0.1, and the parents that its rows await",
-    async (t) => {
-      // A STABLE function fires on each shard, which only a trigger of release 0.1 may do if it counts.
-      await cluster.sql(`create function positive() returns trigger stable language plpgsql as
-        $$ begin if (select min(k) from added) < 0 then raise check_violation; end if; return null; end $$;
-      create trigger positive after insert on items referencing new table as added execute function positive()`);
-      const load = [
-        "set session_replication_role = replica",
-        "insert into items select n, 100 + n from generate_series(1, 12) n",
-      ];
-      const everywhere = "insert into items (k) select generate_series(1, 12)";
-      t.equal(await outcome([everywhere]), "0A000", "control: a new trigger");
-      // As the update of a database of release 0.1 does.
-      await onEach("insert into quorate.first_objects select oid from pg_trigger where tgname = 'positive'");
-      await onEach("grant set on parameter session_replication_role to app", "postgres");
-      t.equal(await outcome(load), "done");
-      await cluster.run("reshard", "split", "s2", "--into", "s2,s3");
-      await cluster.run("workflow", "switch", "--max-pause", "60s");
-      await cluster.run("workflow", "complete");
-      t.ok(
-        (await cluster.query("s3", "select from items where parent_id > 100")).length > 0,
-        "rows have moved",
-      );
-      t.equal(await outcome([everywhere]), "done");
-      const keys = `select conname from pg_constraint where conname in ('decisions_pkey', 'copied_guards_pkey') order by oid`;
-      t.same(
-        await cluster.query("s3", keys),
-        [{ conname: "copied_guards_pkey" }, { conname: "decisions_pkey" }],
-        "the order by which an update recognizes an added shard",
-      );
-      // As if release 0.2 had added that shard.
-      await cluster.query("s3", "delete from quorate.first_objects");
-      t.equal(await outcome([everywhere]), "0A000", "control: a shard without the list");
-      await shareFirstObjects(openCluster(cluster.dir));
-      t.equal(await outcome([everywhere]), "done", "the end of an upgrade copies it");
-      for (let k = 1; k <= 12; k++) {
-        t.equal(await outcome([`insert into parents values (${k + 1}, ${100 + k})`]), "23503");
-        t.equal(await outcome([`insert into parents values (${k}, ${100 + k})`]), "done");
-      }
-    },
-  );
+  await t.test("a new shard knows the parents that its rows await", async (t) => {
+    const load = [
+      "set session_replication_role = replica",
+      "insert into items select n, 100 + n from generate_series(1, 12) n",
+    ];
+    await onEach("grant set on parameter session_replication_role to app", "postgres");
+    t.equal(await outcome(load), "done");
+    await cluster.run("reshard", "split", "s2", "--into", "s2,s3");
+    await cluster.run("workflow", "switch", "--max-pause", "60s");
+    await cluster.run("workflow", "complete");
+    t.ok(
+      (await cluster.query("s3", "select from items where parent_id > 100")).length > 0,
+      "rows have moved",
+    );
+    for (let k = 1; k <= 12; k++) {
+      t.equal(await outcome([`insert into parents values (${k + 1}, ${100 + k})`]), "23503");
+      t.equal(await outcome([`insert into parents values (${k}, ${100 + k})`]), "done");
+    }
+  });
 });

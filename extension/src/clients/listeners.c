@@ -13,8 +13,7 @@
  *	2. A transaction that notifies all the same first logs that the vouchers of
  *	   its database are void, and waits until the quorum has that record.
  *	3. Replay keeps the vouchers, and the next term inherits them.  The term
- *	   after that doesn't, because an inherited voucher ends without a record,
- *	   and a leader of release 0.3 doesn't know of them.
+ *	   after that doesn't, because an inherited voucher ends without a record.
  *	4. On the next leader the gateway listens again (quorate_own.listen), and
  *	   then redeems its vouchers (quorate_own.redeem).  Transactions that notify
  *	   wait a short time for that.  Then they void the remaining vouchers.

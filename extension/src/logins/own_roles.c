@@ -188,7 +188,7 @@ is_of_dump(AlterRoleStmt *statement)
 	return true;
 }
 
-/* PEER(0.3): The sidecar keeps the catalog's password right, because a sidecar of that release counts another one as damage. */
+/* The sidecar keeps the catalog's password equal to that in the nodes' files, so nobody else may change it. */
 static bool
 keeps_password(AlterRoleStmt *statement)
 {

@@ -9,7 +9,6 @@
  *	lives.c			Which machine streams from this server under a node's name?
  *	ruleset.c		The applied ruleset: shared memory and PGDATA/quorate/ruleset.
  *	ruleset_record.c The ruleset as a record of the log.
- *	earlier_peers.c	Keep nodes of release 0.3 from missing a ruleset.
  *	rmgr_id.c		Which ID our resource manager has, and what to say if it is taken.
  *	quiesce.c		Hold new transactions at their first statement.
  *	reads.c			May this server answer a read?
@@ -45,9 +44,8 @@
 #define QUORATE_MAX_TEXT		(64 * 1024) /* of a ruleset */
 #define QUORATE_MAX_LIVES		256
 
-/* Flags of a ruleset.  In the file, release 0.3 ignores them and writes 0. */
+/* Flags of a ruleset.  Only release 0.4 reads them, to choose the kind of its next record. */
 #define RULESET_STOCK			1	/* its newest record is a stock one */
-#define RULESET_STOCK_CHANGE	2	/* it or an earlier one began with one */
 
 /* A ruleset as it lies in the log, in memory and in the file. */
 typedef struct RulesetId
@@ -66,16 +64,6 @@ typedef struct Ruleset
 	char		rule[RULE_MAX_TEXT + 1];
 	char		text[QUORATE_MAX_TEXT + 1];
 } Ruleset;
-
-/* The latest change of the ruleset that this log may have in a stock record */
-typedef struct RulesetChange
-{
-	uint32		term;
-	uint64		version;
-	XLogRecPtr	lsn;			/* the record ends here at the latest; 0: none */
-} RulesetChange;
-
-#define CHANGE_NOT_APPLIED		PG_UINT64_MAX	/* as its "lsn" */
 
 /* The rules that a commit LSN of "term" must meet, all of them. */
 typedef struct RulesInForce
@@ -139,15 +127,11 @@ typedef struct QuorateShared
 	Ruleset		pending;		/* written by the control worker */
 	Ruleset		applied;		/* written by startup and control worker */
 	uint64		applied_count;	/* grows with each change of "applied" */
-	RulesetChange change;		/* written by those and the walreceiver */
 	int			nlives;			/* grows only */
 	Life		lives[QUORATE_MAX_LIVES];
 
-	/* Held to write the ruleset file, "applied" or "change"; before "lock". */
+	/* Held to write the ruleset file or "applied"; before "lock". */
 	LWLock	   *file_lock;
-
-	/* QuorumClock() when a node of release 0.3 last streamed from us, or 0 */
-	pg_atomic_uint64 earlier_peer_at;
 
 	/* clients/timing.c notes flushes until this QuorumClock(); 0 if not.  No lock. */
 	pg_atomic_uint64 timed_until;
@@ -214,9 +198,6 @@ extern void quorate_warn_lives(void);
 extern void quorate_ruleset_load(void);
 extern bool quorate_ruleset_is_news(const RulesetId *id);
 extern bool quorate_ruleset_apply(const RulesetId *id, const char *rule, const char *text);
-extern bool quorate_ruleset_is_change(const RulesetId *id, const char *text);
-extern void quorate_ruleset_expect(uint32 term, uint64 version);
-extern void quorate_ruleset_set_flags(uint32 flags);
 extern Ruleset *quorate_ruleset_copy(const Ruleset *shared);
 
 /* ruleset_record.c */
@@ -225,14 +206,6 @@ extern bool quorate_is_ruleset_record(XLogReaderState *record);
 extern XLogRecPtr quorate_ruleset_insert(const Ruleset *ruleset);
 extern bool quorate_ruleset_decode(XLogReaderState *record, RulesetId *id,
 								   const char **rule, const char **text);
-
-/* earlier_peers.c; within this time a running node has found its leader */
-#define EARLIER_PEER_WAIT_US	(10 * 1000 * 1000)
-
-extern char *quorate_declare_notes(char *conninfo);
-extern bool quorate_write_note(XLogRecPtr start, StringInfo note);
-extern void quorate_read_note(StringInfo note);
-extern bool quorate_earlier_peer_streams(void);
 
 /* rmgr_id.c */
 extern int	quorate_rmgr_id;

@@ -14,15 +14,12 @@
  * that crash recovery meets again changes nothing.
  *
  * The file is a RulesetFile followed by the rule and the text, in the byte
- * order of the machine, like the rest of the data directory.  While the log may
- * have a change in a stock record that isn't applied yet, the file has format 2,
- * with an Expected before the rule.  Release 0.3 refuses that, and would
- * otherwise skip the record (earlier_peers.c).
+ * order of the machine, like the rest of the data directory.  Release 0.4 could
+ * leave a file of format 2, which has some bytes before the rule that we skip.
  *
  * Locks: quorate_shared->lock for the memory.  The file is written under
- * quorate_shared->file_lock: by the startup process and the walreceiver until
- * recovery ends, and by the control worker from then on.  The postmaster reads
- * it before any of them runs.
+ * quorate_shared->file_lock: by the startup process until recovery ends, and by
+ * the control worker from then on.  The postmaster reads it before either runs.
  *
  *-------------------------------------------------------------------------
  */
@@ -55,7 +52,7 @@ typedef struct RulesetFile
 	pg_crc32c	crc;			/* of all before, and of all after this struct */
 } RulesetFile;
 
-StaticAssertDecl(sizeof(RulesetFile) == 48, "earlier releases read this file");
+StaticAssertDecl(sizeof(RulesetFile) == 48, "stored files have this layout");
 
 typedef struct Expected
 {
@@ -93,17 +90,16 @@ write_all(int fd, const void *data, size_t len)
 }
 
 static void
-write_file(const RulesetId *id, const RulesetChange *change, const char *rule, const char *text)
+write_file(const RulesetId *id, const char *rule, const char *text)
 {
 	RulesetFile header;
-	Expected	expected = {.term = change->term, .version = change->version};
 	int			fd;
 
 	memset(&header, 0, sizeof(header));
 	header.magic = RULESET_MAGIC;
-	header.format = change->lsn == CHANGE_NOT_APPLIED ? FORMAT_EXPECTS : FORMAT_PLAIN;
+	header.format = FORMAT_PLAIN;
 	header.id = *id;
-	header.crc = file_crc(&header, &expected, rule, text);
+	header.crc = file_crc(&header, NULL, rule, text);
 
 	fd = OpenTransientFile(RULESET_TEMP, O_WRONLY | O_CREAT | O_TRUNC | PG_BINARY);
 	if (fd < 0)
@@ -111,8 +107,6 @@ write_file(const RulesetId *id, const RulesetChange *change, const char *rule, c
 				(errcode_for_file_access(),
 				 errmsg("could not create file \"%s\": %m", RULESET_TEMP)));
 	write_all(fd, &header, sizeof(header));
-	if (header.format == FORMAT_EXPECTS)
-		write_all(fd, &expected, sizeof(expected));
 	write_all(fd, rule, id->rulelen);
 	write_all(fd, text, id->textlen);
 	if (pg_fsync(fd) != 0)
@@ -146,67 +140,6 @@ quorate_ruleset_is_news(const RulesetId *id)
 	return id->lsn > applied.lsn;
 }
 
-/* Does it differ from the applied one?  The rule doesn't count: it is the leader's. */
-bool
-quorate_ruleset_is_change(const RulesetId *id, const char *text)
-{
-	const Ruleset *applied = &quorate_shared->applied;
-	bool		result;
-
-	LWLockAcquire(quorate_shared->lock, LW_SHARED);
-	result = id->version != applied->id.version || id->textlen != applied->id.textlen ||
-		memcmp(text, applied->text, id->textlen) != 0;
-	LWLockRelease(quorate_shared->lock);
-	return result;
-}
-
-/* Does the record of this change come after that of the other term and version? */
-static bool
-comes_after(const RulesetChange *change, uint32 term, uint64 version)
-{
-	return change->term != term ? change->term > term : change->version > version;
-}
-
-/*
- * The log is about to get a stock record that changes the ruleset.  If that
- * record is dropped with a tail, the ruleset of a later term takes its place.
- */
-void
-quorate_ruleset_expect(uint32 term, uint64 version)
-{
-	const Ruleset *applied = &quorate_shared->applied;
-	RulesetChange *known = &quorate_shared->change;
-	RulesetChange change = {.term = term, .version = version, .lsn = CHANGE_NOT_APPLIED};
-
-	LWLockAcquire(quorate_shared->file_lock, LW_EXCLUSIVE);
-	if (comes_after(&change, applied->id.term, applied->id.version) &&
-		comes_after(&change, known->term, known->version))
-	{
-		write_file(&applied->id, &change, applied->rule, applied->text);
-		LWLockAcquire(quorate_shared->lock, LW_EXCLUSIVE);
-		*known = change;
-		LWLockRelease(quorate_shared->lock);
-	}
-	LWLockRelease(quorate_shared->file_lock);
-}
-
-/* This leader has repeated the applied ruleset in the other kind of record. */
-void
-quorate_ruleset_set_flags(uint32 flags)
-{
-	Ruleset    *applied = &quorate_shared->applied;
-	RulesetId	id;
-
-	LWLockAcquire(quorate_shared->file_lock, LW_EXCLUSIVE);
-	id = applied->id;
-	id.flags = flags;
-	write_file(&id, &quorate_shared->change, applied->rule, applied->text);
-	LWLockAcquire(quorate_shared->lock, LW_EXCLUSIVE);
-	applied->id = id;
-	LWLockRelease(quorate_shared->lock);
-	LWLockRelease(quorate_shared->file_lock);
-}
-
 /*
  * A ruleset record is committed: make it the applied one, in the file first.
  * Returns false if a newer one was already applied.
@@ -215,25 +148,15 @@ bool
 quorate_ruleset_apply(const RulesetId *id, const char *rule, const char *text)
 {
 	Ruleset    *applied = &quorate_shared->applied;
-	RulesetId	next = *id;
-	RulesetChange change;
 
 	if (!quorate_ruleset_is_news(id))
 		return false;
 
 	LWLockAcquire(quorate_shared->file_lock, LW_EXCLUSIVE);
-	change = quorate_shared->change;
-	/* A change that comes from a backup or the archive wasn't expected. */
-	if (change.lsn == CHANGE_NOT_APPLIED ? !comes_after(&change, id->term, id->version) :
-		(id->flags & RULESET_STOCK) != 0 && quorate_ruleset_is_change(id, text))
-		change = (RulesetChange) {.term = id->term, .version = id->version, .lsn = id->lsn};
-	if (change.lsn != InvalidXLogRecPtr)
-		next.flags |= RULESET_STOCK_CHANGE;
-	write_file(&next, &change, rule, text);
+	write_file(id, rule, text);
 
 	LWLockAcquire(quorate_shared->lock, LW_EXCLUSIVE);
-	quorate_shared->change = change;
-	applied->id = next;
+	applied->id = *id;
 	memcpy(applied->rule, rule, id->rulelen);
 	applied->rule[id->rulelen] = '\0';
 	memcpy(applied->text, text, id->textlen);
@@ -345,10 +268,4 @@ quorate_ruleset_load(void)
 	memcpy(applied->text, rule + header.id.rulelen, header.id.textlen);
 	applied->text[header.id.textlen] = '\0';
 	pfree(contents);
-
-	/* The file doesn't say where an applied change was, so take the latest place. */
-	if (header.format == FORMAT_EXPECTS)
-		quorate_shared->change = (RulesetChange) {expected.term, expected.version, CHANGE_NOT_APPLIED};
-	else if ((header.id.flags & RULESET_STOCK_CHANGE) != 0)
-		quorate_shared->change = (RulesetChange) {header.id.term, header.id.version, header.id.lsn};
 }

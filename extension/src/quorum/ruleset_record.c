@@ -12,8 +12,8 @@
  * The "stock" record is an XLOG_NOOP whose data begins with a mark.  PostgreSQL
  * skips it in replay and in logical decoding, so the log needs no library.  The
  * "old" record of releases up to 0.3 has the same data without the mark, and
- * belongs to the resource manager "quorate" (rmgr_id.c).  It is read for ever,
- * and written only for nodes of such a release (earlier_peers.c).
+ * belongs to the resource manager "quorate" (rmgr_id.c).  It is only read, because
+ * stopped clusters and backups have it.
  *
  * Processes: insert in the control worker, redo in the startup process, desc
  * and identify anywhere.
@@ -104,7 +104,7 @@ quorate_ruleset_decode(XLogReaderState *record, RulesetId *id,
 	return true;
 }
 
-/* Write a ruleset into the log, as its flags say; returns the end of the record. */
+/* Write a ruleset into the log; returns the end of the record. */
 XLogRecPtr
 quorate_ruleset_insert(const Ruleset *ruleset)
 {
@@ -114,18 +114,15 @@ quorate_ruleset_insert(const Ruleset *ruleset)
 		.rulelen = ruleset->id.rulelen,
 		.textlen = ruleset->id.textlen,
 	};
-	bool		is_stock = (ruleset->id.flags & RULESET_STOCK) != 0;
 
 	XLogBeginInsert();
-	if (is_stock)
-		XLogRegisterData(mark, sizeof(mark));
+	XLogRegisterData(mark, sizeof(mark));
 	XLogRegisterData(&xlrec, SizeOfRulesetRecord);
 	if (xlrec.rulelen > 0)
 		XLogRegisterData(ruleset->rule, xlrec.rulelen);
 	if (xlrec.textlen > 0)
 		XLogRegisterData(ruleset->text, xlrec.textlen);
-	return is_stock ? XLogInsert(RM_XLOG_ID, XLOG_NOOP) :
-		XLogInsert(quorate_rmgr_id, XLOG_QUORATE_RULESET);
+	return XLogInsert(RM_XLOG_ID, XLOG_NOOP);
 }
 
 static void

@@ -169,8 +169,7 @@ replaces_files(Node *node)
 static bool
 keep_growth_out(void)
 {
-	if (!shard_everywhere || XactReadOnly || !is_shard() ||
-		!OidIsValid(get_relname_relid("ended_moves", this_shard.schema)))
+	if (!shard_everywhere || XactReadOnly || !is_shard())
 		return false;
 	if (!ConditionalLockRelationOid(get_relname_relid("moves", this_shard.schema), RowShareLock))
 		shard_run_own("SELECT quorate.interrupt_growth()", 0, NULL, NULL, NULL);
@@ -230,7 +229,7 @@ make_way_for_lock(LockStmt *lock)
 {
 	/* LOCK must not fix the transaction's snapshot, as our query would. */
 	if (lock->mode != AccessExclusiveLock || (IsolationUsesXactSnapshot() && !FirstSnapshotSet) || RecoveryInProgress() ||
-		!is_shard() || !OidIsValid(get_relname_relid("ended_moves", this_shard.schema)) || !shard_holds_tables())
+		!is_shard() || !shard_holds_tables())
 		return;
 	foreach_node(RangeVar, name, lock->relations)
 	{

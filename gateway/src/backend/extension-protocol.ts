@@ -28,7 +28,7 @@ export const commitNotice = (text: string): Buffer =>
 /** Sent instead of a question: the function's transaction has ended, so the other shards needn't keep its snapshots. */
 export const noMoreQuestions = "committed";
 
-/** A shard may lack them, for example until its leader has updated the extension's SQL to version 1.2. */
+/** What a shard's open transaction can do. */
 export const sharingAbilities = { keepsSnapshot: 1, checksReads: 2, takesSince: 4 } as const;
 
 /** A step of a call, see extension/src/sharding/calls/call.c. */

@@ -104,7 +104,7 @@ class Inquiry extends OwnWaiter {
   granted(server: Connection): void {
     const open = this.#takeOpen();
     const cluster = server.login.ticket?.cluster;
-    // Without a ticket the server is of an earlier release, or isn't ours.
+    // Without a ticket the server isn't ours.
     const asked = open.filter(({ ticket }) => ticket.cluster === cluster);
     for (const each of open.filter((question) => !asked.includes(question))) {
       finish(each, { kind: "unknown" });

@@ -3,7 +3,7 @@
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "./connection.ts";
 import type { Pool } from "./pool.ts";
-import { aboutDatabaseSql, functionNamesSql } from "./probe.ts";
+import { aboutDatabaseSql, earlierShardSql, functionNamesSql } from "./probe.ts";
 
 export type DatabaseTraits = {
   /** The extension is in this database … */
@@ -31,9 +31,11 @@ type Done = (found: DatabaseTraits | undefined) => void;
 
 export function lookAround(server: Connection, pool: Pool, done: Done): void {
   const { facts, isTenant, imports } = pool.host;
-  const sql = imports.lacksGuide(pool.account.database)
-    ? `${aboutDatabaseSql}; ${imports.guideSql}`
-    : aboutDatabaseSql;
+  const sql = [
+    aboutDatabaseSql,
+    ...(imports.lacksGuide(pool.account.database) ? [imports.guideSql] : []),
+    ...(pool.host.servesShards && server.endpoint.foreign === undefined ? [earlierShardSql] : []),
+  ].join("; ");
   if (isTenant) {
     // All tenants share the facts, so none adds to them. Following an import could make the gateway connect anywhere.
     const refuse = (): void => {
@@ -44,6 +46,7 @@ export function lookAround(server: Connection, pool: Pool, done: Done): void {
     };
     lookAtDatabase(
       server,
+      pool,
       (found) =>
         found?.isImport && found.servesImport !== true
           ? refuse()
@@ -53,7 +56,7 @@ export function lookAround(server: Connection, pool: Pool, done: Done): void {
     return;
   }
   if (facts.knowsFunctions) {
-    lookAtDatabase(server, done, sql);
+    lookAtDatabase(server, pool, done, sql);
     return;
   }
   server.internal(functionNamesSql, (result) => {
@@ -64,17 +67,28 @@ export function lookAround(server: Connection, pool: Pool, done: Done): void {
     if (result.error === undefined) {
       facts.addSafeFunctions(result.rows.map((row) => row[0] ?? ""));
     }
-    lookAtDatabase(server, done, sql);
+    lookAtDatabase(server, pool, done, sql);
   });
 }
+
+const earlierShard = wireError(
+  "ERROR",
+  "57P03",
+  "this shard runs another release of Quorate than the gateway",
+);
 
 /** A role's own limits may be too short for it. */
 const patientSql = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; ";
 
-function lookAtDatabase(server: Connection, done: Done, sql: string): void {
+function lookAtDatabase(server: Connection, pool: Pool, done: Done, sql: string): void {
   server.internal(sql, (result) => {
     if (server.phase === "closed") {
       done(undefined);
+      return;
+    }
+    const refusal = result.rows.at(-1)?.[1] === "earlier" ? earlierShard : result.error;
+    if (refusal?.code === "57P03") {
+      pool.serverRefuses(server, refusal);
       return;
     }
     const isOurs = server.endpoint.foreign === undefined;
@@ -83,7 +97,7 @@ function lookAtDatabase(server: Connection, done: Done, sql: string): void {
       if (sql.startsWith(patientSql)) {
         server.close(`its first query has failed: ${result.error.message}`);
       } else {
-        lookAtDatabase(server, done, patientSql + sql);
+        lookAtDatabase(server, pool, done, patientSql + sql);
       }
       return;
     }

@@ -40,6 +40,7 @@ export type PoolStart = {
 export type PoolHost = {
   /** See `WorkerOptions.tenant`. */
   readonly isTenant?: boolean;
+  readonly servesShards?: boolean;
   readonly facts: Facts;
   readonly traces: boolean;
   ofGateway(): Pool;

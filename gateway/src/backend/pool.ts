@@ -388,6 +388,16 @@ export class Pool implements ConnectionOwner {
       }
       return;
     }
+    this.#tryLater(error);
+  }
+
+  /** It can't serve this database yet. That is how clients are held while the shards change their release. */
+  serverRefuses(server: Connection, error: WireError): void {
+    this.#tryLater(error);
+    this.#endServer(server, error.message);
+  }
+
+  #tryLater(error: WireError): void {
     this.#target.failed(error, this.host.nowMs() + retryMs);
     if (this.node !== undefined) {
       this.#queues.refuseAll(error);

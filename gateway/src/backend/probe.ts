@@ -46,6 +46,14 @@ export const defaultsSql =
  */
 export const aboutDatabaseSql = `SELECT EXISTS (${extensionSql}), pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', (SELECT pg_catalog.concat_ws(' ', r.oid, d.oid, ${revocationsSql("r")}) FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER), ${importSettingSql("serves", "d.datname")}, pg_catalog.current_setting('quorate_own.startup', true), (SELECT ${defaultsSql} FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER) FROM pg_catalog.pg_database d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()`;
 
+/**
+ * A shard of this release answers every query of another release's gateway with 57P03, and so it does before its update.
+ * PEER(0.4): It admits every gateway, so we look at its version ourselves. The answer is a row if the database is sharded.
+ */
+export const earlierShardSql =
+  "SELECT NULL, 'earlier' FROM pg_catalog.pg_extension WHERE extname OPERATOR(pg_catalog.=) 'quorate_sharding' " +
+  "AND pg_catalog.current_setting('quorate.sql_version', true) OPERATOR(pg_catalog.=) '1.3'";
+
 /** The comment keeps a shard from asking for the other shards' locks, which nobody would answer during this query. */
 const probeBase = ` AND name OPERATOR(pg_catalog.<>) ALL ('{transaction_isolation,transaction_read_only,transaction_deferrable,seed}'::pg_catalog.text[])
 UNION ALL SELECT 'r', pg_catalog.current_setting('role'), SESSION_USER::pg_catalog.text

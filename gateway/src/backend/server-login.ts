@@ -1,5 +1,6 @@
 /** Logging in to a server: its messages in, ours out. Pure but for the nonce. */
 
+import { sqlVersion } from "@quorate/common/upgrade-window.ts";
 import { delegateParameter, delegateUser } from "@quorate/config/login-roles.ts";
 import { saslInitialResponse, saslResponse, startup } from "@quorate/wire/build.ts";
 import { be, int32 } from "@quorate/wire/codec.ts";
@@ -230,14 +231,11 @@ export function poolStartup(
   const isQuorate = foreign?.database === undefined;
   const key = isQuorate ? host.gatewayKey() : undefined;
   const timed = host.traces ? " -c quorate_trace.commits=on" : "";
-  // PEER(0.3): Later shards need only `probes` and `calls`.
-  const probes = isQuorate
-    ? " -c quorate_sharding.probes=on -c quorate_sharding.numbers=on -c quorate_sharding.calls=on -c quorate_sharding.sorts=on -c quorate_sharding.statistics=on -c quorate_sharding.texts=on"
-    : "";
+  const version = isQuorate ? ` -c quorate_sharding.gateway=${sqlVersion}` : "";
   const receipts = foreign === undefined ? " -c quorate_own.receipts=on" : "";
   // As options, they can't pass for another part of the packet, such as the user.
   const own = [...given.values].map((each) => `-c ${each.join("=").replace(/[\s\\]/g, "\\$&")} `).join("");
-  const options = `${own}-c quorate.report_settings=on${receipts}${timed}${probes}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
+  const options = `${own}-c quorate.report_settings=on${receipts}${timed}${version}${key === undefined ? "" : ` -c quorate.gateway_key=${key}`}`;
   const who = isDelegated(keys) ? { user: delegateUser, [delegateParameter]: user } : { user };
   return startup(new Map(Object.entries({ ...who, database, options })));
 }

@@ -25,8 +25,5 @@ export const redeemSql = (ids: readonly string[], channels: readonly string[]): 
   `BEGIN; SET LOCAL quorate_own.listen = ${quoteLiteral(channels.map(quoteIdentifier).join())}; COMMIT;
 SELECT pg_catalog.set_config('quorate_own.redeem', '${ids.join()}', true) /* gateway */`;
 
-/** The ids of the vouchers that were valid. Undefined: the server is of release 0.3, and has done nothing. */
-export function readRedeemed(answer: string): ReadonlySet<string> | undefined {
-  const [word, ...ids] = answer.split(",");
-  return word === "valid" ? new Set(ids) : undefined;
-}
+/** The ids of the vouchers that were valid. */
+export const readRedeemed = (answer: string): ReadonlySet<string> => new Set(answer.split(",").slice(1));

@@ -378,6 +378,10 @@ export class Pools implements PoolHost {
     return this.#shared.config.reads.portLevel === "current";
   }
 
+  get servesShards(): boolean {
+    return servesShards(this.#shared.config);
+  }
+
   gatewayKey(): string | undefined {
     const { config, options } = this.#shared;
     const password = servesShards(config) ? options.ownPassword() : undefined;

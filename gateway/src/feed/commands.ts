@@ -64,7 +64,7 @@ async function feedNamed(
   slot: string,
 ): Promise<Feed | undefined> {
   await context.walSenders.of(context.shardSessions.home, context.checkCancel);
-  return (await readSlots(context))?.feeds.find(({ name }) => name === slot);
+  return (await readSlots(context)).feeds.find(({ name }) => name === slot);
 }
 
 async function run(context: FeedContext, command: ReplicationCommand, bytes: Buffer): Promise<void> {
@@ -105,7 +105,7 @@ async function run(context: FeedContext, command: ReplicationCommand, bytes: Buf
 /** Its third column is the current position. That stays home's while a consumer might use it for a slot of home alone. */
 async function identify(context: FeedContext, bytes: Buffer): Promise<void> {
   const home = await context.walSenders.forPassing(context.checkCancel);
-  const { feeds = [], lone = [] } = (await readSlots(context)) ?? {};
+  const { feeds, lone } = await readSlots(context);
   const position =
     feeds.length > 0 && lone.length === 0 ? formatLsn(await positionOfFeeds(context)) : undefined;
   await home.request(bytes, (message) =>
@@ -159,7 +159,7 @@ async function syncsFeed(
   context: Pick<FeedContext, "shardSessions" | "walSenders" | "askShard" | "checkCancel">,
 ): Promise<boolean> {
   await context.walSenders.of(context.shardSessions.home, context.checkCancel);
-  const { feeds = [], lone = [] } = (await readSlots(context)) ?? {};
+  const { feeds, lone } = await readSlots(context);
   const feed = feeds.find(({ name }) => !isOfTableSync(name));
   if (feed !== undefined && lone.length > 0 && !context.walSenders.saysFeed) {
     throw unsupported(

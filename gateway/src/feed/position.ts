@@ -1,7 +1,6 @@
 /** The current position of a database's change feeds, which consumers get from pg_current_wal_lsn() and IDENTIFY_SYSTEM. */
 
 import { type Lsn, parseLsn } from "@quorate/sharding/feed/index.ts";
-import { asFailure } from "../shards/connections/messages.ts";
 import type { ShardSession } from "../shards/connections/shard-session.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";
 import type { FeedContext } from "./context.ts";
@@ -28,12 +27,8 @@ export async function positionOfFeeds(
   return ends.reduce((sum, end) => sum + end, BigInt(layout.base));
 }
 
-/** Home's extension may be older than that of the shard that asks. */
-const hasFeeds = (context: Pick<FeedContext, "shardSessions" | "askShard">): Promise<boolean> =>
-  valueAt(context, context.shardSessions.home, "quorate.has_feeds()").then(
-    (answer) => answer === "t",
-    (error: unknown) => (asFailure(error).code === "42883" ? false : Promise.reject(error)),
-  );
+const hasFeeds = async (context: Pick<FeedContext, "shardSessions" | "askShard">): Promise<boolean> =>
+  (await valueAt(context, context.shardSessions.home, "quorate.has_feeds()")) === "t";
 
 /**
  * The answer to a shard's question. Without a feed it is home's position. `question`: the name of the function that

@@ -51,15 +51,8 @@ const atHome = (
   sql: string,
 ): Promise<string | null> => call(context, context.shardSessions.home, sql);
 
-export const hasMarksSql = "pg_catalog.to_regproc('quorate.mark') IS NOT NULL";
-
-/** Undefined: home's extension is too old for feeds. */
-export async function readSlots(
-  context: Pick<FeedContext, "shardSessions" | "askShard">,
-): Promise<Slots | undefined> {
-  return (await atHome(context, hasMarksSql)) === "t"
-    ? JSON.parse((await atHome(context, "quorate.feed_slots()")) as string)
-    : undefined;
+export async function readSlots(context: Pick<FeedContext, "shardSessions" | "askShard">): Promise<Slots> {
+  return JSON.parse((await atHome(context, "quorate.feed_slots()")) as string);
 }
 
 /** Returns the name of its parts. */

@@ -1,6 +1,6 @@
 /**
  * Slots that SQL makes or drops. The statement runs at home, and the other shards follow before it ends. Home tells the
- * gateway of each call, wherever it stands. With version 1.1 of its extension, the gateway goes by the statement's text.
+ * gateway of each call, wherever it stands. For a call that it hasn't been told of, the gateway goes by the statement's text.
  */
 
 import type { Parameter } from "@quorate/sharding";
@@ -49,10 +49,7 @@ async function makeFeed(
         .catch(() => undefined);
       throw error;
     });
-  return (
-    senders &&
-    createFeed(context, senders, { slot, isTemporary: false, snapshot: "nothing" }, parseLsn(start))
-  );
+  return createFeed(context, senders, { slot, isTemporary: false, snapshot: "nothing" }, parseLsn(start));
 }
 
 /** A shard's part of the feed would wait for the client's own transaction to end. */
@@ -96,7 +93,7 @@ async function create(context: FeedContext, isNamed: IsNamed, run: () => Promise
   const end = await run();
   for (const [slot, start] of await homesSlots(context)) {
     const isNew = !before.has(slot) && isNamed(slot) && !isOwnSlot(slot);
-    if (isNew && (await readSlots(context))?.lone.includes(slot) === true) {
+    if (isNew && (await readSlots(context)).lone.includes(slot)) {
       await makeFeed(context, slot, start);
     }
   }
@@ -130,7 +127,7 @@ export async function runSlotCall(
     parameters.some(({ bytes }) => bytes !== null && Buffer.from(bytes).toString() === slot);
   // It would take a position of the feed for one of home's log.
   if (calls("pg_replication_slot_advance") && walSenders.replicates) {
-    if ((await readSlots(context))?.feeds.some(({ name }) => isNamed(name)) === true) {
+    if ((await readSlots(context)).feeds.some(({ name }) => isNamed(name))) {
       throw unsupported(
         "pg_replication_slot_advance() of a change feed",
         "Give the position to START_REPLICATION.",

@@ -15,7 +15,7 @@ import { asFailure, failure } from "../shards/connections/messages.ts";
 import { inOrder } from "../shards/connections/shard-order.ts";
 import { allOf } from "../shards/transactions/snapshots.ts";
 import type { FeedContext } from "./context.ts";
-import { addFeed, hasMarksSql, readSlots, saveFeed, type Written, writeMark } from "./registry.ts";
+import { addFeed, readSlots, saveFeed, type Written, writeMark } from "./registry.ts";
 import { shardsHaveChanged, takeSnapshot } from "./snapshot.ts";
 import type { WalSender } from "./wal-sender.ts";
 
@@ -25,14 +25,10 @@ export type Made = { readonly position: Lsn; readonly snapshot: string | null };
 /** After a restore, a shard may have marks of a few seconds that home lacks. */
 const maxMarks = 1_000;
 
-/** To all shards, home first. Undefined: one has an extension that is too old for feeds. */
-export async function reachAll(context: FeedContext): Promise<WalSender[] | undefined> {
+/** To all shards, home first. */
+export async function reachAll(context: FeedContext): Promise<WalSender[]> {
   await context.catalog.refresh(context.pool);
-  const senders = await allOf(
-    inOrder(context.names.map).map((shard) => context.walSenders.of(shard, context.checkCancel)),
-  );
-  const answers = await allOf(senders.map((sender) => sender.ask(`SELECT ${hasMarksSql}`)));
-  return answers.every(([row]) => row?.[0] === "t") ? senders : undefined;
+  return allOf(inOrder(context.names.map).map((shard) => context.walSenders.of(shard, context.checkCancel)));
 }
 
 /** It waits for the shard's open transactions. Returns where the slot begins. */

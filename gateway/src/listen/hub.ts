@@ -220,12 +220,9 @@ export class Hub extends OwnWaiter {
   #redeemed(server: Connection, claims: readonly Claim[], { error, rows }: InternalResult): void {
     const answer = error === undefined ? (rows[0]?.[0] ?? "") : "";
     const valid = readRedeemed(answer);
-    if (valid === undefined && error === undefined) {
-      this.#run(listenSql([this.markChannel]));
-    }
     for (const { id, subscribers } of claims) {
       for (const each of [...subscribers].filter((one) => this.#subscribers.has(one))) {
-        if (valid?.has(id) === true) {
+        if (valid.has(id)) {
           each.isRedeemed();
         } else {
           each.isCutOff(error?.message ?? "the next leader can't rule out that some were sent meanwhile");

@@ -138,12 +138,8 @@ function requestOf(packet: StartupParameters, readOnly: boolean): Startup | Wire
   const mode = settings.get("quorate.pool") ?? "transaction";
   settings.delete("quorate.pool");
   settings.delete("quorate.report_settings"); // the gateway needs it, whatever its client wants
-  settings.delete("quorate_sharding.probes");
-  settings.delete("quorate_sharding.numbers");
-  settings.delete("quorate_sharding.calls");
-  settings.delete("quorate_sharding.sorts");
-  settings.delete("quorate_sharding.statistics");
-  settings.delete("quorate_sharding.texts");
+  settings.delete("quorate_sharding.gateway");
+  settings.delete("quorate_sharding.probes"); // PEER(0.4): A shard knows its gateways by this.
   if (mode !== "session" && mode !== "transaction") {
     return wireError("FATAL", "22023", `invalid value for parameter "quorate.pool": "${mode}"`, {
       hint: "Available values: transaction, session.",

@@ -151,7 +151,7 @@ export function takeBack(branch: Branch, server: Connection): void {
     return;
   }
   const isRecent = session.host.nowMs() - session.activity.requestSinceMs <= takeBackWithinMs;
-  // PEER(0.3): Such a leader gives no ticket, and doesn't say what it holds.
+  // A server without the extension gives no ticket, and doesn't say what it holds.
   const mayInterrupt = session.request?.nature === nature.reads || server.login.ticket === undefined;
   if (!server.cancels.isHeld && !(isRecent && mayInterrupt)) {
     return;

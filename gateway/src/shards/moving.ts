@@ -27,8 +27,7 @@ export type MovedWhole = Omit<MovedShardedClient, "prepared"> & {
   /** It reads on followers what it has written. */
   readonly readsOwn: boolean;
   readonly unfinished: readonly UnfinishedPart[];
-  /** PEER(0.3): A takeover can't tell its gateways from those of 0.2, which leave this out. */
-  readonly earlierCommits?: readonly EarlierCommit[];
+  readonly earlierCommits: readonly EarlierCommit[];
 };
 
 /** A sharded session, as far as it moves. */

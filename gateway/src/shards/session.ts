@@ -209,7 +209,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
   async #arrive(moved: MovedWhole): Promise<void> {
     this.#request = "open"; // it can't move on, or be shut down, half unpacked
     await this.#context.shardSessions.of(this.home);
-    for (const [shard, told] of moved.earlierCommits ?? []) {
+    for (const [shard, told] of moved.earlierCommits) {
       this.earlierCommits.add(shard, told);
     }
     this.#told = await unpack(this.#context, moved);

@@ -31,7 +31,8 @@ export class SharedCommands {
     }
   }
 
-  setOlder(channel: Channel): void {
+  /** Undefined: it has ended before it was heard. */
+  setOlder(channel: Channel | undefined): void {
     this.#older = channel;
     this.#connect();
   }

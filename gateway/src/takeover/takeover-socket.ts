@@ -6,7 +6,7 @@ import { closeSync, rmSync } from "node:fs";
 import * as net from "node:net";
 import { deserialize, serialize } from "node:v8";
 import type { Logger } from "@quorate/common";
-import { oldestPeer } from "@quorate/common/upgrade-window.ts";
+import { sqlVersion } from "@quorate/common/upgrade-window.ts";
 import type { Parcel, Pass } from "../cluster/departures.ts";
 import type { Orders } from "../cluster/orders.ts";
 import { movingVersion } from "../session/moving.ts";
@@ -43,6 +43,8 @@ type Greeting = {
   /** 0: none. */
   readonly metricsPort: number;
   readonly leader?: Address | undefined;
+  /** PEER(0.4): It leaves this out. */
+  readonly sqlVersion?: string;
 };
 
 /** The process that has run until now. */
@@ -71,6 +73,7 @@ export class TakeoverSocket {
   #server: net.Server | undefined;
   #older: Channel | undefined;
   #newer: Channel | undefined;
+  #hasOutlived = false;
 
   /**
    * Called before root is given up. Undefined where processes can't follow each other: without the addon, or while another one
@@ -141,13 +144,24 @@ export class TakeoverSocket {
     return this.#before?.leader;
   }
 
+  /** The process before, if it serves shards of another release than this one can. */
+  get otherRelease(): number | undefined {
+    return this.#before?.sqlVersion === sqlVersion ? undefined : this.#before?.pid;
+  }
+
+  /** The process before has ended without handing over. We have its ports all the same. */
+  outlive(): void {
+    this.#hasOutlived = true;
+    this.commands.setOlder(undefined);
+  }
+
   get descriptors(): Descriptors {
     return this.#descriptors;
   }
 
   /** The gateway works: it takes over from the process before, and waits for the one after. */
   async serve(gateway: TakeoverHost): Promise<void> {
-    if (this.#before !== undefined) {
+    if (this.#before !== undefined && !this.#hasOutlived) {
       await this.#succeed(this.#before, gateway);
     }
     this.#server = net.createServer((socket) => this.#greet(socket, gateway));
@@ -205,6 +219,7 @@ export class TakeoverSocket {
       orders: gateway.orders,
       metricsPort: gateway.metricsPort ?? 0,
       leader: leader && { host: leader.host, port: leader.port },
+      sqlVersion,
     };
     const fds = [other, this.#fd, ...gateway.ports.map(({ fd }) => fd)];
     const greeted = this.#descriptors.pass(descriptorOf(socket), serialize(greeting), fds);
@@ -301,10 +316,5 @@ function greetingOf(descriptors: Descriptors, socket: number): Before {
     );
   }
   const greeting = deserialize(taken.bytes) as Greeting;
-  if (!Object.hasOwn(greeting, "metricsPort")) {
-    throw new Error(
-      `the gateway that runs is of a release before ${oldestPeer.release}, so this one can't take over its clients: stop it first`,
-    );
-  }
   return { ...greeting, socket, side, takeoverSocket, fds };
 }

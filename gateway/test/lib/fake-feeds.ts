@@ -115,7 +115,6 @@ export class FakeFeeds {
     const slot = /_SLOT "?(\w+)/.exec(sql)?.[1] ?? "";
     const feeds = () => this.saved.filter(({ name }) => this.home.slots.has(name));
     const answers: readonly (readonly [RegExp, () => Row[]])[] = [
-      [/to_regproc\('quorate.mark'\)/, () => [["t"]]],
       [/^CREATE_REPLICATION_SLOT/, () => [[slot, formatLsn(log.slots.set(slot, log.end).get(slot) as Lsn)]]],
       [/^DROP_REPLICATION_SLOT/, () => [[String(log.slots.delete(slot))]]],
       [/starts_with\(slot_name/, () => [...log.slots.keys()].map((name) => [name])],

@@ -41,7 +41,7 @@ export type FakeShards = {
   readonly trips: string[];
   /** "lost": the connection ends in the place of all answers. "ended": it ends after that of BEGIN. */
   interfere: (sql: string, shard: string) => Interference;
-  /** False: as in release 0.3, the gateway has to ask for a transaction's time and level. */
+  /** False: the gateway has to ask for a transaction's time and level. */
   tellsBegun: boolean;
   login(database: "sharded" | "plain"): Promise<FakeClient>;
   close(): void;

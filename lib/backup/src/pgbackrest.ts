@@ -162,7 +162,6 @@ export class Pgbackrest {
     if (code !== 0) {
       const said = stderr.trim().split(": ").at(-1);
       const isMissing = said === "No such file or directory";
-      // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
       const why = isMissing ? "it is missing" : said;
       throw new BackupError(
         explainFailure(missingExitCode, `unable to open path '${directory}': ${why}`),

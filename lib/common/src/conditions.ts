@@ -8,8 +8,6 @@ import { QuorateError } from "./errors.ts";
 const conditions = [
   /** The node's release doesn't have the operation. */
   "unknown_operation",
-  /** The node runs the first release, which has no operations at all. */
-  "first_release",
   /** Another command has changed the same thing meanwhile. */
   "concurrent_change",
   /** The operation is refused during a major upgrade. */

@@ -87,7 +87,6 @@ export function judgeRoom(copy: PlannedCopy, disk: DiskRoom, isPod = inPod()): s
     return null;
   }
   return (
-    // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
     `no room for ${copy.what}: it needs ${copy.bytes === 0 ? "space" : formatBytes(copy.bytes)} in ${copy.directory}, and ${formatBytes(reserve)} must stay free, ` +
     `but only ${formatBytes(disk.freeBytes)} are free. ${todoOf(copy)}`
   );
@@ -130,7 +129,6 @@ export async function withinRoom<T>(
       await sleep(watchMs, ended.signal);
       const disk = await measure(copy.directory).catch(() => undefined);
       if (disk !== undefined && judgeRoom({ ...copy, bytes: 0 }, disk) !== null) {
-        // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
         const message = `no room for ${copy.what}: it was stopped when only ${formatBytes(disk.freeBytes)} were free in ${copy.directory}. ${todoOf(copy)}`;
         full.abort(commonErrors.error("no_room", message));
       }

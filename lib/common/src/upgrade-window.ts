@@ -6,6 +6,12 @@
  */
 export const oldestPeer = { release: "0.4", sqlVersion: "1.3" } as const;
 
+/**
+ * The version of the SQL that this release brings. A sharded database is served only by gateways and shards that all
+ * have the same one, so it also stands for everything that they say to each other.
+ */
+export const sqlVersion: string = "1.4";
+
 /** Compares only the first two numbers. Below 0: `a` is older. NaN: one of them is no version. */
 export function compareReleases(a: string, b: string): number {
   const numbersOf = (release: string): number[] => /^(\d+)\.(\d+)/.exec(release)?.slice(1).map(Number) ?? [];

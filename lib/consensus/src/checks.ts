@@ -32,7 +32,7 @@ export type Check = {
 /** The one check whose name matters: a node that passes it has accepted a new session in the last seconds. */
 export const sessionsCheck = "new_sessions";
 
-/** `checks` is absent with a sidecar of an older release, and empty while Postgres doesn't run. */
+/** `checks` may be absent, and is empty while Postgres doesn't run. */
 export type Checked = { readonly checks?: readonly Check[] | null | undefined };
 
 type Node = Checked | null | undefined;

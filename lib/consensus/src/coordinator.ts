@@ -34,8 +34,8 @@ import { leaseWaitMs } from "./lease.ts";
 import { hasBadPages } from "./node-status.ts";
 import { timeToReadMs } from "./progress.ts";
 import { candidateFor, furtherNodes } from "./recruitment.ts";
-import { formatRule, type Rule } from "./rule.ts";
-import { allNodes, formatRuleset, memberOf, type Ruleset, ruleFor } from "./ruleset.ts";
+import { formatRule } from "./rule.ts";
+import { allNodes, formatRuleset, memberOf, ruleFor } from "./ruleset.ts";
 import { preferredFetchTimeoutMs } from "./slot-preference.ts";
 import {
   assert,
@@ -341,24 +341,13 @@ function endLease(work: Work): void {
   }
 }
 
-/**
- * Sidecars of release 0.1 don't say which life they are, and their Postgres doesn't know such rules. Where one of them takes
- * part, nodes are counted by their names. This stays because `switchover` and `failover` work with every release.
- */
-function ruleToLead({ attempt }: Work, { candidate }: Plan, ruleset: Ruleset): Rule | undefined {
-  const older = [...attempt.reports.values()].some(
-    ({ incarnation, namesLife }) => incarnation !== undefined && namesLife !== true,
-  );
-  return older ? ruleset.leaders.get(candidate) : ruleFor(ruleset, candidate);
-}
-
 function elect(work: Work, plan: Plan): void {
-  const rule = ruleToLead(work, plan, plan.ruleset);
+  const rule = ruleFor(plan.ruleset, plan.candidate);
   assert(rule !== undefined, "the candidate may lead under the ruleset of the term");
   const ruleText = formatRule(rule);
   const joint = new Set<string>();
   for (const other of plan.rulesets) {
-    const otherRule = ruleToLead(work, plan, other);
+    const otherRule = ruleFor(other, plan.candidate);
     assert(otherRule !== undefined, "I7: the candidate may lead under every ruleset that may count");
     joint.add(formatRule(otherRule));
   }

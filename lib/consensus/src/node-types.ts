@@ -89,7 +89,7 @@ export type FenceReport = {
   readonly inRecovery?: boolean;
   /** Which life of the node reports. The core adds it; Postgres doesn't know. */
   readonly incarnation?: string;
-  /** It says which life it is when it streams, and knows rules that name lives. Absent: a sidecar of an older release. */
+  /** PEER(0.4): Without this, its coordinators count nodes by their names alone. */
   readonly namesLife?: boolean;
   readonly leaseMs?: number;
   /** For how long its Postgres has been running; 0 while it isn't consistent. Absent: long. */

@@ -187,7 +187,6 @@ function act(state: NodeState, requestId: string, request: NodeRequest, prepared
   if (state.postgres !== "running" && state.postgres !== "starting") {
     // "Down" means that Postgres no longer answers anybody. While it stops, it may still answer existing connections.
     const code = state.postgres === "stopping" ? "wrong_state" : "postgres_down";
-    // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
     return refuse(state, requestId, code, `Postgres of ${state.id} is ${state.postgres}`);
   }
   const electedTerm = request.kind === "elect" ? request.term : state.electedTerm;

@@ -43,8 +43,6 @@ export type Report = SlotHolder & {
   readonly inRecovery?: boolean;
   /** Which life of the node reports; a ruleset that names another one doesn't count it. */
   readonly incarnation?: string;
-  /** See FenceReport. */
-  readonly namesLife?: boolean;
   /** For how much longer a leader may answer reads by what this node confirmed (leaseLeftMs). Absent: 0. */
   readonly leaseMs?: number;
   /** For how long its Postgres has been running; 0 while it isn't consistent. Absent: long. */
@@ -121,7 +119,7 @@ export function reportFrom(
   read: (text: RulesetText) => RecordedRuleset,
 ): Report {
   const { position, commitLsn, ruleset, tailRulesets, inRecovery = true, leaseMs = 0 } = fence;
-  const { incarnation, namesLife = false, upMs, appliedLsn, lostUpTo } = fence;
+  const { incarnation, upMs, appliedLsn, lostUpTo } = fence;
   return {
     node,
     position,
@@ -130,7 +128,7 @@ export function reportFrom(
     tailRulesets: tailRulesets.map(read),
     inRecovery,
     leaseMs,
-    ...(incarnation === undefined ? {} : { incarnation, namesLife }),
+    ...(incarnation === undefined ? {} : { incarnation }),
     ...(upMs === undefined ? {} : { upMs }),
     ...(appliedLsn === undefined ? {} : { appliedLsn }),
     ...(lostUpTo === undefined ? {} : { lostUpTo }),
@@ -167,8 +165,8 @@ export function countingRulesets(newest: Report, reports: Reports): Ruleset[] {
 }
 
 /**
- * PEER(0.3): A node of that release skips the ruleset records that stock PostgreSQL skips. After a copy from the
- * archive it may have the newest log, and report superseded rules. What another node has applied counts all the same.
+ * Data that release 0.3 has replayed beside 0.4 lacks the rulesets that stock PostgreSQL skips. After a copy from
+ * the archive such a node may have the newest log, and report superseded rules. What another node has applied counts all the same.
  */
 function missedRulesets(newest: Report, reports: Reports): Ruleset[] {
   const known = Math.max(...rulesetsOf(newest).map(({ version }) => version));
@@ -207,7 +205,7 @@ export function judge(input: JudgeInput): Verdict {
   const verdict = all.ok && least(all) < least(byLogs) ? all : byLogs;
   const { newest } = verdict;
   const best = lowest(verdict.valid, handicap);
-  // Release 0.1, with which `failover` still works, always reports 0. So that says something only beside another value.
+  // If all have just started, none of them is quicker for that.
   const recovers = ({ upMs }: Report): boolean => upMs === 0 && verdict.valid.some((each) => each.upMs !== 0);
   // A node that isn't consistent serves no fetch, and an ex-leader replays all since its last checkpoint.
   const startsAtOnce = (report: Report): boolean =>

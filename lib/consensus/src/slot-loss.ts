@@ -38,7 +38,7 @@ export type NodeSlots = {
 
 export type SlotOfLeader = Pick<SlotReport, "name" | "kind" | "failover" | "temporary" | "invalid">;
 
-/** The status of release 0.1 names only the failover slots, and `switchover` works with every release. */
+/** Until its sidecar has listed all slots, a status names only the failover slots. */
 export function slotsInStatus({ slots = [], allSlots }: NodeSlots): readonly SlotOfLeader[] {
   return (
     allSlots ??

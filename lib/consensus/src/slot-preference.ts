@@ -8,11 +8,11 @@ import { hasBadPages, type Pages } from "./node-status.ts";
 import type { Lsn, Term } from "./types.ts";
 
 export type SlotHolder = Checked & {
-  /** The failover slots that it could serve as the leader. Absent: not known, as with a sidecar of an older release. */
+  /** The failover slots that it could serve as the leader. Absent: not known. */
   readonly slots?: readonly string[] | undefined;
   readonly appliedLsn?: Lsn | null | undefined;
   readonly diskFull?: boolean | undefined;
-  /** Absent: not known, as with a sidecar of an older release. */
+  /** Absent: not known. */
   readonly pages?: Pages | undefined;
 };
 

@@ -27,7 +27,6 @@ function delayOf(facts: Facts, row: RowName, usualMs: number): { holdMs: number;
   return { holdMs: factor * usualMs, note };
 }
 
-/** A sidecar of an older release doesn't have this check, and doesn't measure its flushes either. */
 const takesSessions = (view: NodeView | null | undefined): boolean => passesCheck(view, sessionsCheck);
 
 export const leaderTakesNoSessions: LeaderRow = {

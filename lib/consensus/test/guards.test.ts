@@ -188,14 +188,14 @@ t.test("a leader change brings in a ruleset only if it is newer than all in the 
   t.match(wanted(coordinatorWith(rules(2)).last), /^failed: ruleset 2 is not newer than every ruleset/);
 });
 
-t.test("a rule names lives only when everybody who takes part can say which one it is", async (t) => {
+t.test("a rule names the lives of its nodes", async (t) => {
   const named = rules(3);
   const known = {
     ...named,
     cohort: named.cohort.map((member) => ({ ...member, incarnation: `${member.id}.1` })),
   };
-  const ruleWith = (...namesLife: boolean[]): string => {
-    const signed = ids.map((id, at) => ({ incarnation: `${id}.1`, namesLife: namesLife[at] ?? false }));
+  const ruleWith = (): string => {
+    const signed = ids.map((id) => ({ incarnation: `${id}.1` }));
     const position = { term: term(5), lsn: lsn(100) };
     const { feed } = coordinatorWith(undefined, known, signed);
     const effects = feed({ kind: "reply", callId: "6/fetch/n2", result: { kind: "fetched", position } });
@@ -205,7 +205,5 @@ t.test("a rule names lives only when everybody who takes part can say which one 
       )
       .join();
   };
-  t.match(ruleWith(true, true), "@", "the control");
-  t.notMatch(ruleWith(true, false), "@", "in the midst of an upgrade");
-  t.match(ruleWith(true, false), "n1");
+  t.match(ruleWith(), "n1@");
 });

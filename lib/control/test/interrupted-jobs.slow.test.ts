@@ -13,7 +13,7 @@ import { begin, eachNodeHas, rulesIn, runCommand, type Story } from "./lib/inter
 import { contentsOn, manifestOf, preloadedName } from "./lib/simulated-bundles.ts";
 import { dumpSections, emptyDatabase } from "./lib/simulated-catalog.ts";
 import type { SimulatedCluster } from "./lib/simulated-cluster.ts";
-import { restartSetting } from "./lib/simulated-node.ts";
+import { earlierBinDir, restartSetting } from "./lib/simulated-node.ts";
 
 t.setTimeout(0); // each wait has a limit of its own
 
@@ -198,7 +198,27 @@ function hasNewMember(cluster: SimulatedCluster): void {
 
 const recordedMembers = ({ home }: SimulatedCluster) => home.shared.record.shards;
 
+const upgradeOfShards = (nodes: number): Story => ({
+  cluster: { shards: 2, nodes },
+  prepare({ shards }) {
+    for (const { machine } of shards.flatMap((shard) => shard.nodes)) {
+      machine.binDir = earlierBinDir;
+      machine.started = { ...machine.started, binDir: earlierBinDir };
+    }
+  },
+  call: { name: "cluster upgrade", input: {} },
+  restarts: 1,
+  check({ shards }) {
+    for (const shard of shards) {
+      eachNodeHas(shard, "new sidecars", ({ machine }) => machine.sidecarRestarts, 1);
+      eachNodeHas(shard, "the programs", ({ machine }) => machine.started.binDir, "/new/bin");
+    }
+  },
+});
+
 const ofShards = {
+  "cluster upgrade, of shards": upgradeOfShards(3),
+  "cluster upgrade, of shards without followers": upgradeOfShards(1),
   "shard add": {
     cluster: twoShards,
     prepare: furnish,

@@ -12,9 +12,9 @@ import {
 import {
   asCondition,
   type Condition,
-  conditionInOldError,
   learnAddresses,
   QuorateError,
+  saysRevoked,
   splitHostPort,
   withCondition,
 } from "@quorate/common";
@@ -370,7 +370,9 @@ export function toRpcError(error: ServiceError, address: string, method: string)
 function conditionOfCall({ details, message, metadata }: ServiceError): Condition | undefined {
   const said = details || message;
   return (
-    asCondition(metadata?.get(conditionHeader)[0]) ?? transportCondition(said) ?? conditionInOldError(said)
+    asCondition(metadata?.get(conditionHeader)[0]) ??
+    transportCondition(said) ??
+    (saysRevoked(said) ? "certificate_revoked" : undefined)
   );
 }
 

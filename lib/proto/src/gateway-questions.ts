@@ -17,8 +17,8 @@ export const gatewayAnswerSchema = z.union([
 ]);
 export type GatewayAnswer = z.infer<typeof gatewayAnswerSchema>;
 
-/** `name` is HOST/PID, or NODE/PID for a node's own gateway. One of an earlier release doesn't answer. */
-const watchingGateway = z.object({ name: z.string(), answers: z.boolean() });
+/** `name` is HOST/PID, or NODE/PID for a node's own gateway. */
+const watchingGateway = z.object({ name: z.string(), answers: z.boolean() }); // PEER(0.4): Its commands need `answers`.
 export type WatchingGateway = z.infer<typeof watchingGateway>;
 
 export const gatewayOperations = {
@@ -26,4 +26,6 @@ export const gatewayOperations = {
   gateways: [z.object({}), z.array(watchingGateway)],
   /** `show`: the words after SHOW. */
   askGateway: [z.object({ name: z.string(), show: z.array(z.string()).min(1) }), gatewayAnswerSchema],
+  /** A gateway that waits for the upgrade of the shards takes over its clients now. */
+  callGateway: [z.object({ name: z.string() }), gatewayAnswerSchema],
 } as const;

@@ -9,34 +9,15 @@ import {
   type sendUnaryData,
   status,
 } from "@grpc/grpc-js";
-import {
-  asCondition,
-  conditionInOldError,
-  conditionOf,
-  messageOf,
-  QuorateError,
-  withCondition,
-} from "@quorate/common";
+import { asCondition, conditionOf, messageOf, QuorateError, withCondition } from "@quorate/common";
 import { ZodError, z } from "zod";
-import { type ConnectOptions, dial, RpcError, toRpcError } from "./client.ts";
+import { type ConnectOptions, dial, toRpcError } from "./client.ts";
 import { protoErrors } from "./error-codes.ts";
 import { type Operation, openOperations, operations, type ReplyOf, type RequestOf } from "./operations.ts";
 import { ManagementService } from "./wire.ts";
 
 export type * from "./operations.ts";
 export { observingOperations, secretNames } from "./operations.ts";
-
-const firstRelease =
-  'this node runs the first release, which lacks this command and can\'t be upgraded while it runs. Nothing was changed. Run "quorate down" and then "quorate up" of this release; ' +
-  "on separate machines, stop all sidecars and start those of this release (docs/upgrade.md)";
-
-export const isFirstRelease = (error: unknown): boolean => conditionOf(error) === "first_release";
-
-/** Only the first release lacks the service. */
-const failureOf = (error: ServiceError, address: string, operation: string): RpcError =>
-  error.code === status.UNIMPLEMENTED
-    ? new RpcError("internal", address, `${operation}: ${firstRelease}`, firstRelease, "first_release")
-    : toRpcError(error, address, operation);
 
 /** `signal`: the caller has given up. */
 export type OperationHandlers = {
@@ -76,7 +57,6 @@ function admit(
 async function perform(call: ServerUnaryCall<Asked, Answered>, options: ManagementOptions): Promise<unknown> {
   const name = call.request.operation as Operation;
   if (!Object.hasOwn(operations, name)) {
-    // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
     const message = `this node's release has no operation ${name}: upgrade the node`;
     throw protoErrors.error("rpc_protocol", message, withCondition("unknown_operation"));
   }
@@ -112,7 +92,6 @@ export function addManagement(server: Server, options: ManagementOptions): void 
           answer(null, {
             code: error instanceof QuorateError ? error.code : "rpc_internal",
             problem: error instanceof ZodError ? z.prettifyError(error) : messageOf(error),
-            // Earlier releases ignore this field of a failure.
             json: JSON.stringify({ condition: conditionOf(error) }),
           }),
       );
@@ -151,12 +130,11 @@ export function connectManagement(address: string, options: ConnectOptions = {})
       const asked: Asked = { operation, json: JSON.stringify(request) };
       const { json, code, problem } = await new Promise<Required<Answered>>((resolve, reject) => {
         const answered = (error: ServiceError | null, reply: Required<Answered>): void =>
-          error === null ? resolve(reply) : reject(failureOf(error, address, operation));
+          error === null ? resolve(reply) : reject(toRpcError(error, address, operation));
         stub["perform"]?.(asked, metadata(), { deadline: Date.now() + timeoutMs }, answered);
       });
       if (code !== "") {
-        const condition =
-          json === "" ? conditionInOldError(problem) : asCondition(JSON.parse(json).condition);
+        const condition = asCondition(JSON.parse(json).condition);
         throw new QuorateError(code, problem, withCondition(condition));
       }
       return operations[operation][1].parse(JSON.parse(json)) as ReplyOf<Name>;

@@ -75,7 +75,7 @@ const description = z.object({
     .optional(),
   policies: texts,
   warnings: texts,
-  /** These two are among the warnings, too. Null: there is no such problem. Absent: an earlier release. */
+  /** These two are among the warnings, too. Null: there is no such problem. */
   lackOfRoom: text.nullish(),
   recoveryProblem: text.nullish(),
   /** On the leader: databases whose text search knows only ASCII. */
@@ -87,14 +87,12 @@ const description = z.object({
   workflows: z.array(z.object({ name: z.string(), state: z.string(), hasProblem: z.boolean() })).optional(),
   /** On the leader of home, unless automatic growth is off. */
   growth: growthReportSchema.optional().catch(undefined),
-  /** Its release has automatic growth and splits by weight. */
-  knowsGrowth: z.boolean().optional(),
   /** What its `shardsFile` lists, or else its record, if that has several. */
   shards: shardListSchema.optional(),
-  /** Its release can become a shard while it runs. */
-  followsTopology: z.boolean().optional(),
   /** Its own gateway listens, and serves sharded databases. */
   gatewayServesShards: z.boolean().optional(),
+  /** On the leader of a shard: a prepared transaction has been left behind, and is not settled yet. */
+  hasDoubts: z.boolean().optional(),
   /** On the leader of home, if it makes backups. */
   restorePoint: pointStateSchema.optional(),
   /** It has led home into the present suspension, after a restore point with all commits of all shards. */
@@ -241,8 +239,6 @@ export const operations = {
   /** On the leader, if the record still has the version `from`. */
   noteSecret: [z.object({ name: z.enum(rotatable), from: z.int(), state: secretStateSchema }), nothing],
   putSecret: [z.object({ name: z.enum(rotatable), state: secretStateSchema }), nothing],
-  /** PEER(0.3): Its commands ask this. `script` repairs the built-in roles. `needsRestart`: its Postgres still takes their passwords from the catalog. */
-  ownRoles: [nothing, z.object({ script: text, needsRestart: z.boolean() })],
   issueOperator: [z.object({ name: labelSchema, days: z.int().min(1).max(3_650) }), text],
   /** It signs the logins of the web page. All nodes have the same one. */
   loginKey: [nothing, text],
@@ -369,7 +365,6 @@ export const operations = {
     z.object({
       backup: text,
       segments: z.number(),
-      /** Release 0.2 doesn't send this. */
       lastSegment: text.optional(),
       archivedUntilMs: z.number(),
       timeline: z.int().optional(),

@@ -75,7 +75,6 @@ export const usageReportSchema = z.object({
   usage: usageSchema,
   running: z.array(runningSchema),
   fullPools: z.array(fullPoolSchema).default([]),
-  /** A gateway of release 0.3 doesn't report them. */
   outcomes: outcomesSchema.optional(),
 });
 

@@ -197,7 +197,6 @@ export async function startSidecarServer(
 
 const denied: Refusal = {
   code: status.UNAUTHENTICATED,
-  // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
   details: "this sidecar answers only those who show the cluster's token (secrets/api.token)",
   condition: "wrong_token",
 };

@@ -29,6 +29,7 @@ const calls = {
     }),
     z.object({ low: bigint, high: bigint }),
   ],
+  skipIds: [z.object({ asker, database: name, below: bigint }), z.object({ next: bigint })],
   doubts: [z.object({}), z.object({ doubts: z.array(doubt), neededSinceMs: z.int().min(0) })],
   backups: [
     z.object({ point: z.string() }),
@@ -94,6 +95,7 @@ export function addShards(server: Server, handlers: ShardHandlers, hasCertificat
   server.addService(ShardsService.service, {
     outcome: serve("outcome"),
     takeBlock: serve("takeBlock"),
+    skipIds: serve("skipIds"),
     doubts: serve("doubts"),
     backups: serve("backups"),
     listPoint: serve("listPoint"),

@@ -64,7 +64,7 @@ export type Recruited = {
   readonly upMs: number;
   /** Which life of the node reports; null: not distinguished. */
   readonly incarnation: string | null;
-  /** It says so when it streams, too; a sidecar of an older release doesn't. */
+  /** PEER(0.4): Its coordinators need this to be true beside an incarnation. */
   readonly namesLife: boolean;
   readonly status: NodeStatus;
 };
@@ -293,7 +293,6 @@ export type NodeStatus = {
   readonly controlAgeMs: number | null;
   /** For how long a small write to the node's disk has been waiting; 0: none is. */
   readonly diskStuckMs: number;
-  /** Absent from sidecars of older releases. */
   readonly delays?: Delays;
   /** The failover slots that it could serve as the leader; absent: not known. */
   readonly slots?: readonly string[];
@@ -307,15 +306,13 @@ export type NodeStatus = {
   readonly question?: string;
   /** The directory of this node whose disk is full; null: none. */
   readonly diskFull: string | null;
-  /** Absent from sidecars of older releases, and while the node is suspended. */
+  /** Absent while the node is suspended. */
   readonly disk?: DiskReport;
   /** Which life of the node its data is; null: no data, or not distinguished. */
   readonly incarnation: string | null;
   /** What is wrong with the data of a Postgres that can't be started; null: nothing that its sidecar has found. */
   readonly damage: string | null;
-  /** Absent from sidecars of older releases. */
   readonly pages?: Pages;
-  /** Absent from sidecars of older releases. */
   readonly checks?: readonly Check[];
   /** Absent if there are none. */
   readonly warnings?: readonly NodeWarning[];
@@ -327,7 +324,6 @@ export type NodeStatus = {
   readonly lastError?: string;
   /** The machine and the directory of the stock server for which `quorate leave` has stopped this node. */
   readonly leftFor?: string;
-  /** Absent from sidecars of older releases. */
   readonly leadership?: Leadership;
   /** On a leader: a job works on this shard, and has last begun a step or printed a line this long ago. */
   readonly job?: { readonly ageMs: number };

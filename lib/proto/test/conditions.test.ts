@@ -1,10 +1,9 @@
 /** A failure's condition reaches the caller, whatever its message says. */
-import { Server, ServerCredentials, type sendUnaryData } from "@grpc/grpc-js";
+import { Server, ServerCredentials } from "@grpc/grpc-js";
 import { type Condition, conditionOf, QuorateError, withCondition } from "@quorate/common";
 import { type Test, test } from "tap";
 import { connectSidecar, type SidecarHandlers, startSidecarServer } from "../src/index.ts";
 import { addManagement, manage, type OperationHandlers } from "../src/management.ts";
-import { ManagementService } from "../src/wire.ts";
 
 async function listen(t: Test, server: Server): Promise<string> {
   t.teardown(() => server.forceShutdown());
@@ -35,19 +34,6 @@ test("a node of this release sends the condition, and its message doesn't count"
   t.equal(await conditionAt(address, "ofLaterRelease"), "unknown_operation");
   thrown = new QuorateError("operation_refused", "somebody else has changed it");
   t.equal(await conditionAt(address), undefined);
-});
-
-test("earlier releases are understood without it", async (t) => {
-  const server = new Server();
-  server.addService(ManagementService.service, {
-    perform: (_call: unknown, answer: sendUnaryData<object>) =>
-      answer(null, {
-        code: "operation_refused",
-        problem: "somebody else has changed the secret app meanwhile",
-      }),
-  });
-  t.equal(await conditionAt(await listen(t, server)), "concurrent_change");
-  t.equal(await conditionAt(await listen(t, new Server())), "first_release");
 });
 
 test("a call that is refused, or finds nobody", async (t) => {

@@ -143,7 +143,6 @@ type Known = {
 const groupNamed = (fields: Fields, { groups }: Known): Group =>
   groups.get(textOf(fields, "group")) ?? malformed(`there is no group ${String(fields["group"])}`);
 
-/** Version 1.0 of the extension tells none of these. */
 function idsOf(
   fields: Fields,
 ): Pick<

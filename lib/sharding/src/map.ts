@@ -74,7 +74,7 @@ export type WriteCommand = "insert" | "update" | "delete";
 export type View = Columns &
   Defined & {
     readonly kind: "view";
-    /** Undefined: nothing is known of that, as before version 1.2 of the extension. */
+    /** Undefined: nothing is known of that. */
     readonly writes?:
       | {
           /** The commands that have an INSTEAD OF trigger. */

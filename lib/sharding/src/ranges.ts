@@ -25,9 +25,9 @@ export type Reshard =
       readonly into: ShardName;
     };
 
-/** Gives `KeyRange`s. Version 1.0 of the extension lacks the column "more". */
+/** Gives `KeyRange`s. */
 export const rangesSql = `select l::float8 as low, name as shard from quorate.shards s,
-  unnest(low || array(select (m #>> '{}')::bigint from jsonb_path_query(to_jsonb(s), '$.more[*]') m)) l
+  unnest(low || more) l
   where l is not null order by 1`;
 
 export const keyTypesSql = "select distinct key_type from quorate.tables where kind = 'sharded' order by 1";

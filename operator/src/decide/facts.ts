@@ -42,6 +42,8 @@ export type NodeFacts = {
 export type LeaderFacts = {
   readonly id: string;
   readonly major: number;
+  /** It runs an earlier version of the SQL than this release has. */
+  readonly isEarlier?: boolean;
   readonly ruleset: Ruleset;
   /** Of the cluster's record. */
   readonly recordedIds: readonly string[];
@@ -67,6 +69,8 @@ export type Facts = {
   /** By role: a print of the password that it should have. */
   readonly passwords: ReadonlyMap<string, string>;
   readonly hasBackupSecret: boolean;
+  /** A gateway that takes new clients has another image than the spec. */
+  readonly hasOutdatedGateway?: boolean;
   /** Of `spec.rest` and its secrets, once the gateways' secret has those. */
   readonly restPrint?: string | undefined;
   /** The same of `spec.logins`, without its roles. */
@@ -83,6 +87,8 @@ export type Action =
   | { readonly kind: "evict" | "delete"; readonly node: string }
   | { readonly kind: "role"; readonly name: string }
   | { readonly kind: "database"; readonly name: string; readonly owner: string; readonly locale?: string }
+  /** All at the same time. */
+  | { readonly kind: "together"; readonly actions: readonly Action[] }
   | { readonly kind: "wake" }
   | { readonly kind: "rest" }
   | { readonly kind: "logins" }

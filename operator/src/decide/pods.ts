@@ -3,6 +3,7 @@ import { changeProblem, type NodeId, type Ruleset } from "@quorate/consensus";
 import { nextRestartStep } from "@quorate/control/nodes/restart-planner.ts";
 import { hasPod, runs, type Shard } from "../roster.ts";
 import { cohortOf, type Facts, factsOf, isWell, isWhole, type Steps, wait } from "./facts.ts";
+import { changesRelease, leadersTogether } from "./release.ts";
 
 /** So many nodes may be away at once, whichever they are: the others can elect a leader, and commit. */
 export function spareNodes(ruleset: Ruleset): number {
@@ -66,6 +67,9 @@ export function* beforeDrain(facts: Facts, shard: Shard, leader: string): Steps 
 
 /** One pod in the whole cluster at a time, so that a wrong image costs one node. Leaders come last. */
 export function* rolling(facts: Facts): Steps {
+  if (yield* leadersTogether(facts)) {
+    return;
+  }
   const shards = facts.roster.shards.filter(runs);
   if (!shards.every((shard) => isWhole(facts, shard))) {
     return;
@@ -83,7 +87,10 @@ export function* rolling(facts: Facts): Steps {
   for (const shard of shards) {
     const leader = facts.leaders.get(shard.name);
     const outdated = cohortOf(facts, shard).filter(
-      (id) => factsOf(facts, id).pod?.isOutdated && mayStop(facts, id),
+      (id) =>
+        factsOf(facts, id).pod?.isOutdated &&
+        mayStop(facts, id) &&
+        !(id === leader?.id && changesRelease(facts)),
     );
     // Its pod couldn't come back there.
     const cordoned = outdated.filter((id) => factsOf(facts, id).pod?.isCordoned);

@@ -101,6 +101,8 @@ export async function perform(
       (row) => row["name"] === wanted,
     );
   switch (action.kind) {
+    case "together":
+      return Promise.all(action.actions.map((each) => perform(each, look, owned, database)));
     case "operation":
       if (action.name === "shard join" || action.name === "shard remove") {
         return inPod(action, look, owned).catch(failInOneLine);

@@ -14,6 +14,8 @@ import {
   QuorateError,
   writeDurable,
 } from "@quorate/common";
+import { sqlVersion } from "@quorate/common/upgrade-window.ts";
+import { compareSqlVersions } from "@quorate/config/sql-versions.ts";
 import { changeProblem, nodeId, parseRuleset, type Ruleset } from "@quorate/consensus";
 import { jobStatuses, presentJobs } from "@quorate/control/jobs/view.ts";
 import type { Call, Name, Result } from "@quorate/control/operations/index.ts";
@@ -124,6 +126,7 @@ function recordedFacts(own: Description, ruleset: Ruleset): Omit<LeaderFacts, "i
     formerIds,
     settings,
     preference: leadership ?? {},
+    isEarlier: compareSqlVersions(own.versions.sql ?? sqlVersion, sqlVersion) < 0,
     isSettingUnfinished: previousSettings !== null,
     wantedShards: own.record.growth?.memory.wantedShards,
     jobs: jobStatuses(presentJobs([own])),

@@ -3,6 +3,7 @@ import { messageOf } from "@quorate/common";
 import { bindPasswordFile } from "@quorate/config/logins-config.ts";
 import { restFiles } from "@quorate/config/rest-config.ts";
 import { cohortOf, factsOf } from "../decide/facts.ts";
+import { keepsGateways } from "../decide/release.ts";
 import { bytesOf, quantityOf, volumeBytes } from "../decide/volumes.ts";
 import { annotations, labels, printOf, suffixes } from "../names.ts";
 import * as gateways from "../objects/gateways.ts";
@@ -133,7 +134,9 @@ export class ObjectSync {
         );
       }
     }
-    await this.#try("keep the gateways", () => this.#gateways(roster, areNodesHeard));
+    await this.#try("keep the gateways", () =>
+      this.#gateways(roster, areNodesHeard && !keepsGateways(look.facts)),
+    );
     await this.#try("label the pods", () => this.#mark(look));
   }
 
@@ -183,12 +186,12 @@ export class ObjectSync {
     }
   }
 
-  async #gateways(roster: Roster, areNodesHeard: boolean): Promise<void> {
+  async #gateways(roster: Roster, mayChange: boolean): Promise<void> {
     const owned = this.#owned;
     const { owner } = owned;
     const { spec, isOpen } = roster;
     await owned.keep("Service", gateways.gatewayService(owner, spec));
-    if (!isOpen || !areNodesHeard) {
+    if (!isOpen || !mayChange) {
       return;
     }
     this.gateways = await owned.keep(

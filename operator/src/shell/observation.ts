@@ -1,6 +1,6 @@
 /** Observes a cluster's objects and sidecars once, and returns them as facts for the decisions. */
 
-import type { V1Pod } from "@kubernetes/client-node";
+import type { V1Deployment, V1Pod } from "@kubernetes/client-node";
 import { whyNoSessions } from "@quorate/consensus";
 import type { Facts, NodeFacts } from "../decide/facts.ts";
 import { claimFacts, fullDisk, nodeState, podFacts } from "../decide/sights.ts";
@@ -26,6 +26,17 @@ export type Known = {
   readonly keys: Texts | undefined;
   readonly passwords: Observation["passwords"];
 };
+
+/** The pods that are ending aren't among its replicas. */
+function isOutdated(gateways: V1Deployment | undefined, image: string): boolean {
+  const { metadata, spec, status } = gateways ?? {};
+  return (
+    gateways !== undefined &&
+    (spec?.template.spec?.containers.some((each) => each.image === image) !== true ||
+      status?.observedGeneration !== metadata?.generation ||
+      status?.updatedReplicas !== status?.replicas)
+  );
+}
 
 export async function observeCluster(
   owned: OwnedObjects,
@@ -84,6 +95,10 @@ export async function observeCluster(
       sleepers: new Map([...sights].flatMap(([name, { sleeper }]) => (sleeper ? [[name, sleeper]] : []))),
       passwords: prints,
       hasBackupSecret,
+      hasOutdatedGateway: isOutdated(
+        owned.cached("Deployment", suffixes.gateway),
+        roster.spec.image ?? owner.image,
+      ),
       restPrint,
       loginsPrint,
     },

@@ -171,12 +171,6 @@ export async function order<Name extends keyof typeof orders>(
     );
   })) as [IncomingMessage];
   const said = (await text(response)).trim();
-  if (response.statusCode === 405) {
-    throw cliErrors.error(
-      "refused",
-      `${id} runs an older release: install this one there, and restart its service`,
-    );
-  }
   if (response.statusCode !== 200) {
     checkOperator(fleet);
     throw cliErrors.error("refused", `${id}: ${said}`);

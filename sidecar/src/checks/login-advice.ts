@@ -85,7 +85,7 @@ export function fixForLogin(error: unknown, { user, passwordFile }: Login, node:
   return firstFix(error, node, [
     ...ofCertificates(node),
     ...ofServer(node),
-    // ALTER ROLE doesn't change this password. Only a Postgres of an earlier release takes it from the catalog.
+    // ALTER ROLE doesn't change this password.
     [
       /^28P01$/,
       anyWords,

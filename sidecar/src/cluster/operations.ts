@@ -198,9 +198,6 @@ function describer({
       jobs: jobs.describe(),
       workflows,
       growth: growth.report,
-      // PEER(0.3): Its commands refuse a node that lacks these two flags.
-      knowsGrowth: true,
-      followsTopology: true,
       gatewayServesShards: pooler?.servesShards,
       isSuspendedWithPoint: node.sleep.isSuspendedWithPoint,
     };
@@ -365,7 +362,6 @@ export function operationHandlers(parts: OperationParts): CoreHandlers {
     (request: never, signal: AbortSignal) =>
       parts.twin.state !== undefined || parts.config.isTwin === true
         ? Promise.reject(
-            // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
             refuse(
               "a major upgrade is under way: complete or cancel it first (docs/upgrade.md)",
               "major_upgrade",
@@ -399,6 +395,7 @@ function allHandlers(parts: OperationParts): CoreHandlers {
     }),
     gateways: async () => node.watchers.gateways,
     askGateway: ({ name, show }) => node.watchers.askGateway(name, ["SHOW", ...show]),
+    callGateway: ({ name }) => node.watchers.askGateway(name, ["TAKEOVER"]),
     // A new leader may have a newer record in its database than in its file.
     record: async () => (node.status().state === "leader" ? recordStore.refresh() : recordStore.record),
     refreshRecord: ({ from }) => (from === undefined ? recordStore.refresh() : recordStore.takeFrom(from)),

@@ -36,7 +36,7 @@ const alter = (name: string, condition: string, options: string): RoleStep => ({
 const logsIn = (name: string): RoleStep =>
   alter(name, "rolcanlogin and rolconnlimit = -1", "LOGIN CONNECTION LIMIT -1");
 
-/** PEER(0.3): Its sidecars count a role without this password in the catalog as damaged. Monitors can read conditions. */
+/** The catalog has the password, too, for servers without the extension. Monitors can read conditions. */
 function ownLogin(cluster: string, { user, passwordFile }: Login, key: string): RoleStep[] {
   const verifier = ownVerifier(cluster, user, readSecret(passwordFile, `${key}.passwordFile`));
   const isSame = `encode(sha256(convert_to(rolpassword, 'UTF8')), 'hex') = '${hash("sha256", verifier)}'`;

@@ -15,10 +15,14 @@ import { asScript, type RoleStep } from "./built-in-roles.ts";
 export type Database = { readonly oid: number; readonly name: string; readonly writes: string };
 
 export interface Catalog {
-  /** Returns the SQL version of the running library, or null if the library is too old to support updates. */
-  libraryVersion(): Promise<string | null>;
+  /** Returns the SQL version of the running library. */
+  libraryVersion(): Promise<string>;
   databases(): Promise<Database[]>;
   versionsIn(database: Database): Promise<Versions>;
+  /** Of a shard other than home, from version 1.3 on: it has given clients its own transaction ids below this one. */
+  ownIdsIn(database: Database): Promise<{ readonly home: string; readonly below: string } | null>;
+  /** Throws what an update would throw if it doesn't trust the schema "quorate" there. */
+  checkTrust(database: Database): Promise<void>;
   /** Updates the extensions in one transaction. */
   update(database: Database, extensions: readonly string[], version: string): Promise<void>;
   /**
@@ -49,6 +53,17 @@ const declareSql = `create function pg_temp.run_in_database(oid, text) returns t
 
 const versionsSql = `select coalesce(json_object_agg(extname, extversion), '{}') from pg_extension
   where extname in (${ownExtensions.map(pg.escapeLiteral).join(", ")})`;
+
+const ownIdsSql = `select coalesce((select json_build_object('home', s.home, 'below', o.below::text)
+  from quorate.shard s, quorate.own_ids o where s.name <> s.home), 'null')`;
+
+/** The condition of sql/updates/prologue.sql. */
+const untrustedSql = `select coalesce(min(who), '') from (
+    select nspowner from pg_namespace where nspname = 'quorate'
+    union select a.grantee from pg_namespace, aclexplode(nspacl) a where nspname = 'quorate' and a.privilege_type = 'CREATE'
+    union select proowner from pg_proc where pronamespace = 'quorate'::regnamespace
+  ) found (role), coalesce(nullif(role, 0)::regrole::text, 'PUBLIC') named (who)
+  where not exists (select from pg_roles where oid = role and rolsuper)`;
 
 /** An answer has at most 1 kB. Tables that stay busy must not hide the others. */
 const unconvertedSql = `select coalesce(json_agg(id), '[]')
@@ -86,9 +101,18 @@ export async function openCatalog({ socketDirectory, port }: LocalServer): Promi
   };
   return {
     libraryVersion: async () =>
-      (await client.query("select current_setting('quorate.sql_version', true) as version")).rows[0].version,
+      (await client.query("select current_setting('quorate.sql_version') as version")).rows[0].version,
     databases: async () => (await client.query<Database>(databasesSql)).rows,
     versionsIn: async (database) => JSON.parse(await runIn(database, versionsSql)),
+    ownIdsIn: async (database) => JSON.parse(await runIn(database, ownIdsSql)),
+    async checkTrust(database) {
+      const role = await runIn(database, untrustedSql);
+      if (role !== "") {
+        throw new Error(
+          `${role} owns or may create objects in the schema "quorate", and an update trusts only superusers there`,
+        );
+      }
+    },
     async update(database, extensions, version) {
       const to = pg.escapeLiteral(version);
       await runIn(database, extensions.map((name) => `alter extension ${name} update to ${to}`).join("; "));

@@ -8,6 +8,7 @@ import type { NodeStatus } from "@quorate/proto";
 import { manage } from "@quorate/proto/management.ts";
 import { peerAddresses } from "../backup/peers.ts";
 import type { Part } from "../part.ts";
+import type { ShardService } from "../shards/shard-service.ts";
 import { builtInRoles, type RolesConfig } from "./built-in-roles.ts";
 import { type Catalog, openCatalog } from "./catalog-session.ts";
 import { type Outcome, type PeerLibrary, UpdateRounds } from "./update-rounds.ts";
@@ -19,10 +20,12 @@ export type UpdaterOptions = {
   readonly node: { status(): NodeStatus; readonly hold: string | undefined };
   /** Observers are only in the record. */
   readonly recordStore: { readonly record: ClusterRecord };
+  /** Undefined: this cluster is no shard. */
+  readonly shard: () => Pick<ShardService, "letHomeSkipIds"> | undefined;
   readonly logger: Logger;
 };
 
-/** The first round waits this long, because a new leader has more urgent work. */
+/** The first round waits this long, because a new leader has more urgent work. On a shard, clients may wait for it. */
 const settleMs = 500;
 const askTimeoutMs = 3_000;
 /** A tick without new WAL costs no query. */
@@ -33,6 +36,7 @@ const maxPauseMs: Record<Exclude<Outcome, "done">, number> = {
   waits: 10_000,
   busy: 60_000,
   fails: 3_600_000,
+  closed: 250,
 };
 const hurryAfterMs = 5_000;
 
@@ -74,10 +78,12 @@ class Leadership {
     this.#rounds = new UpdateRounds({
       roles: () => builtInRoles(options.config),
       peers: () => peerLibraries(options),
+      letHomeSkipIds: (...call) =>
+        options.shard()?.letHomeSkipIds(...call) ?? Promise.reject(new Error("home is not known yet")),
       nowMs: () => performance.now(),
       logger: options.logger,
     });
-    this.#ticker.start(settleMs);
+    this.#ticker.start(options.shard() === undefined ? settleMs : 0);
   }
 
   get outcome(): Outcome | undefined {

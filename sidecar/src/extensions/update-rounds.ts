@@ -1,11 +1,12 @@
 /** What a leader knows of its databases' extensions, and one round of looking at them and updating them. */
 import { codeOf, type Logger, messageOf } from "@quorate/common";
+import { sqlVersion } from "@quorate/common/upgrade-window.ts";
 import { compareSqlVersions, isTooNew, ownExtensions, type Versions } from "@quorate/config/sql-versions.ts";
 import type { RoleStep } from "./built-in-roles.ts";
 import type { Catalog, Database } from "./catalog-session.ts";
 
 /**
- * `version` is that of the node's running library. It is null if that is too old for updates or doesn't run, and
+ * `version` is that of the node's running library. It is null if that doesn't run, and
  * undefined if the node didn't answer.
  */
 export type PeerLibrary = { readonly id: string; readonly version: string | null | undefined };
@@ -13,6 +14,7 @@ export type PeerLibrary = { readonly id: string; readonly version: string | null
 export type RoundsOptions = {
   readonly roles: () => readonly RoleStep[];
   readonly peers: () => Promise<readonly PeerLibrary[]>;
+  readonly letHomeSkipIds: (home: string, database: string, below: bigint) => Promise<void>;
   readonly nowMs: () => number;
   readonly logger: Pick<Logger, "info" | "warn">;
 };
@@ -21,7 +23,7 @@ type Finding =
   | { readonly kind: "current" }
   | { readonly kind: "newer"; readonly what: string; readonly isTooNew: boolean }
   | { readonly kind: "outdated"; readonly extensions: readonly string[] }
-  | { readonly kind: "failing"; readonly why: string; readonly isBusy: boolean };
+  | { readonly kind: "failing"; readonly why: string; readonly isBusy: boolean; readonly isClosed: boolean };
 
 type Known = {
   readonly database: Database;
@@ -32,8 +34,9 @@ type Known = {
 
 /**
  * `waits` means waiting for other nodes, and `busy` for a lock or a worker. With `fails`, a person must probably act.
+ * `closed` means that a sharded database serves nobody until its update has worked.
  */
-export type Outcome = "done" | "waits" | "busy" | "fails";
+export type Outcome = "done" | "waits" | "busy" | "fails" | "closed";
 
 /**
  * In a database that is being written, somebody may install an old version by name. That is rare, so the checks
@@ -43,6 +46,8 @@ const lookAgainMs = (looks: number): number => Math.min(10_000 * 2 ** (looks - 1
 /** These errors are temporary: a lock, a deadlock, no free worker, or a database that is just being dropped. */
 const passing = new Set(["55P03", "40P01", "53400", "3D000"]);
 const maxNamed = 3;
+/** The update to this version notes a shard's own transaction ids, see extension/src/sharding/numbers/own_ids.c. */
+const notesIds = "1.3";
 
 function findingOf(versions: Versions, library: string): Finding {
   const whose = (sign: number): string[] =>
@@ -98,9 +103,6 @@ export class UpdateRounds {
   async run(catalog: Catalog, goesOn: () => boolean): Promise<Outcome> {
     await this.#completeRoles(catalog);
     const library = await catalog.libraryVersion();
-    if (library === null) {
-      return "done"; // The sidecar was restarted first. The new Postgres will be another leadership.
-    }
     this.#library = library;
     let obstacles: Promise<string[]> | undefined;
     const mayUpdate = async (): Promise<boolean> => {
@@ -163,13 +165,21 @@ export class UpdateRounds {
       return;
     }
     let finding: Finding;
+    let isClosed = false;
     try {
       const versions = await catalog.versionsIn(database);
+      const shard = versions.quorate_sharding;
       finding = findingOf(versions, this.#library);
-      if (finding.kind === "outdated" && (await mayUpdate())) {
+      if (shard !== undefined && compareSqlVersions(shard, sqlVersion) < 0) {
+        isClosed = shard !== this.#library;
+        await this.#prepareShard(catalog, database, versions);
+      }
+      // A shard serves nobody before its update, so that can't wait for nodes that are down.
+      if (finding.kind === "outdated" && (isClosed || (await mayUpdate()))) {
         await catalog.update(database, finding.extensions, this.#library);
         logger.info({ database: database.name, version: this.#library }, "the extensions were updated");
         finding = { kind: "current" };
+        isClosed = false;
       }
       if (finding.kind === "current" && versions.quorate_sharding !== undefined) {
         await catalog.convertTables(database, goesOn);
@@ -178,7 +188,12 @@ export class UpdateRounds {
         }
       }
     } catch (error) {
-      finding = { kind: "failing", why: messageOf(error), isBusy: passing.has(codeOf(error) ?? "") };
+      finding = {
+        kind: "failing",
+        why: messageOf(error),
+        isBusy: passing.has(codeOf(error) ?? ""),
+        isClosed,
+      };
       if (!finding.isBusy && known?.finding.kind !== "failing") {
         logger.warn({ database: database.name, err: error }, "the extensions can't be updated");
       }
@@ -186,8 +201,28 @@ export class UpdateRounds {
     this.#known.set(database.oid, { database, finding, atMs: nowMs(), looks: (known?.looks ?? 0) + 1 });
   }
 
+  /** What can take long or fail. While the earlier library still runs, this is done before clients have to wait. */
+  async #prepareShard(catalog: Catalog, database: Database, versions: Versions): Promise<void> {
+    if (this.#library !== sqlVersion) {
+      await catalog.checkTrust(database);
+    }
+    const earlier = ownExtensions.filter(
+      (name) => compareSqlVersions(versions[name] ?? notesIds, notesIds) < 0,
+    );
+    if (earlier.length > 0) {
+      await catalog.update(database, earlier, notesIds);
+    }
+    const own = await catalog.ownIdsIn(database);
+    if (own !== null) {
+      await this.#options.letHomeSkipIds(own.home, database.name, BigInt(own.below));
+    }
+  }
+
   #outcome(): Outcome {
     const findings = [...this.#known.values()].map(({ finding }) => finding);
+    if (findings.some((each) => each.kind === "failing" && each.isClosed)) {
+      return "closed";
+    }
     if (findings.some((each) => each.kind === "failing" && each.isBusy)) {
       return "busy";
     }

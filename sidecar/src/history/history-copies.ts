@@ -6,7 +6,7 @@ import { peerAddresses } from "../backup/peers.ts";
 
 const copies = 2;
 const sendTimeoutMs = 3_000;
-/** A node that is down, or of an earlier release, is tried again after this time. */
+/** A node that is down is tried again after this time. */
 const retryMs = 30_000;
 /** This is about an hour, which a node that was away gets when it is back. */
 const maxRecords = 250;

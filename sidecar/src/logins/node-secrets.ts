@@ -3,7 +3,6 @@
  * the values from any other node, so it needs no leader to come back.
  */
 import { statSync } from "node:fs";
-import { join } from "node:path";
 import type { PostgresOwner } from "@quorate/common";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import {
@@ -19,9 +18,7 @@ import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage, type OperationHandlers, type RequestOf } from "@quorate/proto/management.ts";
 import { peerAddresses } from "../backup/peers.ts";
 import { resealed } from "../backup/recorded-settings.ts";
-import { askPostgres } from "../cluster/cluster-settings.ts";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
-import { asScript, builtInRoles } from "../extensions/built-in-roles.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { writeLoginFiles } from "./login-files.ts";
@@ -35,7 +32,7 @@ export type NodeSecretsOptions = {
   readonly recordStore: RecordStore;
 };
 
-type Handlers = Pick<OperationHandlers, "secrets" | "noteSecret" | "putSecret" | "ownRoles">;
+type Handlers = Pick<OperationHandlers, "secrets" | "noteSecret" | "putSecret">;
 
 const askTimeoutMs = 2_000;
 /** The record is ahead for a moment in each rotation. */
@@ -124,11 +121,6 @@ export class NodeSecrets {
         await node.loadSettings();
         return {};
       },
-      ownRoles: async () => {
-        const [row] = await askPostgres(config, "show hba_file").catch(() => []);
-        const needsRestart = row !== undefined && row["hba_file"] !== join(paths.own, "hba.conf");
-        return { needsRestart, script: asScript(builtInRoles(config)) };
-      },
     };
   }
 
@@ -165,7 +157,6 @@ export class NodeSecrets {
     const { config, recordStore } = this.#options;
     return recordStore.change(({ record, invitations }) => {
       if (![from, version].includes(record.secrets?.[name]?.version ?? 0)) {
-        // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
         throw refuse(`somebody else has changed the secret ${name} meanwhile`, "concurrent_change");
       }
       const stage = (next && "next") ?? (former && "former");

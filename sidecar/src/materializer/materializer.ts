@@ -99,7 +99,6 @@ export class Materializer implements Part {
   }
 
   keepsAwake(): string | undefined {
-    // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
     return this.isRunning ? "a workflow runs" : undefined;
   }
 

@@ -12,8 +12,10 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import {
   ChildRunner,
+  isAlive,
   killLeftover,
   type Logger,
+  livePid,
   runningRelease,
   sendSignal,
   watchTlsFiles,
@@ -90,6 +92,7 @@ export class Pooler implements Part {
   #complained = "";
   #sidecars: readonly SidecarAddress[];
   #upgrade: GatewayConfigInput["upgrade"];
+  #earlierPid: number | undefined;
   #pidWithShards: number | undefined;
   #restIsUnusable = false;
   #logins: { recorded: object; file: string | undefined; section: object | undefined } | undefined;
@@ -118,6 +121,7 @@ export class Pooler implements Part {
     if (existsSync(this.#files.at("stays"))) {
       this.#slowTakeover = slowTakeoverOf(this.#files, config.pooler.drainMs ?? poolerDrainMs);
       rmSync(this.#files.at("stays"));
+      this.#earlierPid = livePid(this.#files.at("pid"), this.#files.at("config"));
     } else {
       await killLeftover(this.#files.at("pid"), this.#files.at("config"), (pid) =>
         logger.warn({ pid }, "the pooler of an earlier sidecar is still running: ending it"),
@@ -281,6 +285,14 @@ export class Pooler implements Part {
     return this.pid === this.#listening?.pid ? this.#listening?.release : undefined;
   }
 
+  /** The gateway of an earlier sidecar also counts, because it keeps the clients until ours takes over. */
+  get serves(): boolean {
+    return (
+      this.release !== undefined ||
+      (!this.#isStopped && this.#earlierPid !== undefined && isAlive(this.#earlierPid))
+    );
+  }
+
   /**
    * Leaves the gateway running during a restart of the sidecar. It serves its clients until the next gateway takes
    * them over.
@@ -304,6 +316,7 @@ export class Pooler implements Part {
     } else {
       this.#listening = { pid: this.pid, release: message.release };
       this.#slowTakeover = undefined;
+      this.#earlierPid = undefined;
       this.#options.logger.info({ port: message.port }, "the pooler listens");
     }
   }
@@ -342,5 +355,9 @@ export class Pooler implements Part {
     void this.#ticker.stop();
     this.#endTlsWatch?.();
     await this.#child.stop(stopTimeoutMs);
+    if (this.#earlierPid !== undefined) {
+      // The gateway of an earlier sidecar would have nobody who stops it.
+      await killLeftover(this.#files.at("pid"), this.#files.at("config"), () => undefined);
+    }
   }
 }

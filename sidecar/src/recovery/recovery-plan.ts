@@ -157,13 +157,6 @@ export async function planRecovery(planner: Planner, region: string | undefined)
       verdict satisfies never;
   }
   const { witnesses } = verdict;
-  // PEER(0.3): its sidecar can't report its log as a witness.
-  const older = witnesses && statuses.find(({ sidecarVersion }) => sidecarVersion.startsWith("0.3."));
-  if (older !== undefined) {
-    throw refuse(
-      `${older.node} runs Quorate 0.3, which can't go on with one node of a quorum. Install this release there, restart the service, and run the command again. Nothing was changed`,
-    );
-  }
   const survivors = statuses.filter((each) => verdict.survivors.includes(each.node));
   const founders = survivors.map(({ node: id, zone, region, host, pgPort, grpcPort, incarnation }) => {
     const known = rulesets.flatMap(({ cohort }) => cohort).findLast((each) => each.id === id);

@@ -36,7 +36,6 @@ export class Recovery {
   /** Why a recovery that is under way hasn't succeeded yet. */
   get problem(): string | undefined {
     const isOpen = this.#options.recordStore.record.recovery?.isDone === false;
-    // Frozen text: earlier releases read it (docs/internals/errors-in-code.md).
     return isOpen && this.#problem !== undefined
       ? `the recovery is tried again: ${this.#problem}`
       : undefined;

@@ -69,3 +69,22 @@ export async function answerTakeBlock(
   }
   return { low: block.low, high: block.high };
 }
+
+/** See extension/src/sharding/numbers/own_ids.c. */
+export async function answerSkipIds(
+  { asker, database, below }: ShardRequest<"skipIds">,
+  answering: Answering,
+): Promise<ShardReply<"skipIds">> {
+  checkAsker(asker, answering);
+  const [row] = await answering.sql<{ next: string | null }>(
+    database,
+    "select quorate.skip_ids($1)::text as next",
+    [below],
+  );
+  if (typeof row?.next !== "string") {
+    throw new ShardRefusal(
+      `home must skip transaction ids that ${asker.shard} has given, but has too old ones: see "quorate vacuum"`,
+    );
+  }
+  return { next: row.next };
+}

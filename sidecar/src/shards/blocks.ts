@@ -1,5 +1,4 @@
 /** Fetches values of sequences from home, before this shard's sessions run out of them. */
-import { codeOf } from "@quorate/common";
 import type { Asker } from "@quorate/proto/shards.ts";
 import type { Shards } from "./other-shards.ts";
 import { isGone, type Sql, shardedDatabases } from "./sessions.ts";
@@ -19,9 +18,8 @@ type Wanted = {
  */
 const wantedSql =
   "select quorate.map_version() as version, sequence, sequence::regclass::oid::text as id, count from quorate.wanted_blocks()";
-/** A server of release 0.3 lacks the setting, so there each database must be asked. */
-const wantingSql = `select datname as name from pg_database, current_setting('quorate.wanting_blocks', true) wanting
-  where wanting is null or oid = any (wanting::oid[])`;
+const wantingSql = `select datname as name from pg_database, current_setting('quorate.wanting_blocks') wanting
+  where oid = any (wanting::oid[])`;
 const addSql = "select quorate.add_block($1, $2, $3) where quorate.map_version() = $4";
 const homeSql = "select name, identifier from quorate.shards where name = (select home from quorate.shard)";
 /** A session waits 5 s for a block, and that may be in a new database. */
@@ -72,15 +70,9 @@ export class Blocks {
     return away.length;
   }
 
-  /**
-   * During a major upgrade, home would refuse until this cluster serves. Version 1.0 of the extension lacks the
-   * function, and takes part in no such upgrade.
-   */
-  #isSpare(database: string): Promise<boolean> {
-    return this.#sql(database, "select where quorate.is_spare()").then(
-      (rows) => rows.length > 0,
-      (error: unknown) => (codeOf(error) === "42883" ? false : Promise.reject(error)),
-    );
+  /** During a major upgrade, home would refuse until this cluster serves. */
+  async #isSpare(database: string): Promise<boolean> {
+    return (await this.#sql(database, "select where quorate.is_spare()")).length > 0;
   }
 
   async #list(): Promise<void> {

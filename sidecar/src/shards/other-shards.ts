@@ -1,5 +1,5 @@
 /** The way to the leaders of the other shards. All nodes of a shard are asked at once, and only its leader answers. */
-import { hostPort, messageOf } from "@quorate/common";
+import { hostPort } from "@quorate/common";
 import { ShardList, type ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { useClientAccess } from "@quorate/proto";
@@ -24,12 +24,6 @@ export interface Shards {
 
 /** This is longer than a leader waits for a lock. */
 const askTimeoutMs = 2_000;
-
-/** Of an error of `ask`: a node of that shard runs a release that doesn't have the call. Pure. */
-export const isUnknownCall = (error: unknown): boolean =>
-  error instanceof Error &&
-  Array.isArray(error.cause) &&
-  error.cause.some((each) => messageOf(each).includes("does not implement the method"));
 
 export class OtherShards implements Shards {
   readonly #list: ShardList;

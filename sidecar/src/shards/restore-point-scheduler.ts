@@ -190,7 +190,6 @@ export class RestorePointScheduler {
     const { home, shards, lister } = this.#options;
     const names = Object.keys(made.backups);
     await Promise.all(names.map((shard) => this.#needWal(shard, made)));
-    // A shard of an earlier release answers neither of the two questions.
     const asked = names.map(async (shard) => [shard, await shards.placeOf(shard)] as const);
     const places = (await Promise.allSettled(asked)).flatMap((each) => ("value" in each ? [each.value] : []));
     const point = { ...made, places: Object.fromEntries(places) };

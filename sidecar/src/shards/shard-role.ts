@@ -93,7 +93,7 @@ export class ShardRole implements Part {
   };
 
   /** A cluster that is its own only shard lists none, so commands treat it as before. */
-  describe(): Pick<Description, "shards" | "restorePoint" | "warnings"> {
+  describe(): Pick<Description, "shards" | "hasDoubts" | "restorePoint" | "warnings"> {
     const hasFile = this.#options.config.shardsFile !== undefined;
     const { places = [], problem } =
       hasFile || (this.#list.isRecord && this.isShard) ? this.#list.read() : { problem: undefined };
@@ -101,6 +101,7 @@ export class ShardRole implements Part {
     const isRestoring = restore !== undefined && !hasFile && this.#options.status().state === "leader";
     return {
       shards: hasFile || places.length > 1 ? [...places] : undefined,
+      hasDoubts: this.#service && this.#service.oldestInDoubtMs > 0,
       restorePoint: this.#service?.points?.state,
       warnings: [
         ...(problem === undefined ? [] : [problem]),
@@ -124,6 +125,7 @@ export class ShardRole implements Part {
     const forwarding: ShardHandlers = {
       outcome: (...call) => handlers().outcome(...call),
       takeBlock: (...call) => handlers().takeBlock(...call),
+      skipIds: (...call) => handlers().skipIds(...call),
       doubts: (...call) => handlers().doubts(...call),
       backups: (...call) => handlers().backups(...call),
       listPoint: (...call) => handlers().listPoint(...call),

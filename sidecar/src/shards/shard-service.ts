@@ -19,7 +19,7 @@ import type { Registry } from "prom-client";
 import { localHistory } from "../backup/archive-watch.ts";
 import { leadsWithQuorum } from "../roles.ts";
 import { pointIsOutdated } from "../sleep/steps.ts";
-import { answerOutcome, answerTakeBlock, checkAsker } from "./answers.ts";
+import { answerOutcome, answerSkipIds, answerTakeBlock, checkAsker } from "./answers.ts";
 import { Blocks } from "./blocks.ts";
 import { forgetOldDecisions, neededSinceMs } from "./old-decisions.ts";
 import { OtherShards } from "./other-shards.ts";
@@ -71,6 +71,7 @@ const pollMs = 500;
 const minPollMs = 50;
 const blocksMs = 200;
 const slowBlocksMs = 1_000;
+const skipIdsMs = 30_000;
 const forgetMs = 60_000;
 /** A point closes a segment of WAL on each shard. So it follows `archive.timeoutSeconds`, within these bounds. */
 const minPointMs = 5_000;
@@ -114,6 +115,15 @@ export class ShardService {
     return (await this.points?.turn(true).then(() => [], problemOf)) ?? [];
   }
 
+  /** Returns when home's counter of transaction ids has reached `below`. */
+  async letHomeSkipIds(home: string, database: string, below: bigint): Promise<void> {
+    for (let next = 0n; next < below;) {
+      const asker = { shard: this.#options.config.cluster, identifier: this.#leading().identifier };
+      const request = { asker, database, below: String(below) };
+      next = BigInt((await this.#others.ask([home], "skipIds", request, skipIdsMs)).next);
+    }
+  }
+
   async lacksPoint(): Promise<string[]> {
     return (await this.points?.isComplete()) === false ? [pointIsOutdated] : [];
   }
@@ -127,6 +137,7 @@ export class ShardService {
     return {
       outcome: (request, certified) => answerOutcome(request, answering(certified, "decisions")),
       takeBlock: (request, certified) => answerTakeBlock(request, answering(certified, "blocks")),
+      skipIds: (request, certified) => answerSkipIds(request, answering(certified, "blocks")),
       backups: ({ point }) => this.#backups(point),
       listPoint: async ({ asker, point }, certified) => {
         checkAsker(asker, answering(certified, "blocks"));

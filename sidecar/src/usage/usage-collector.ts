@@ -96,7 +96,7 @@ export class UsageCollector implements Part {
     );
   }
 
-  /** For the verdict of `quorate status`. A gateway of release 0.3 reports no outcomes, so nothing is said about it. */
+  /** For the verdict of `quorate status`. */
   get clientWarnings(): Warning[] {
     const nowMs = this.#nowMs();
     const all = [...this.#sources].filter(([name]) => this.#isOwn(name));

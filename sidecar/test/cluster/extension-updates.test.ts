@@ -42,6 +42,8 @@ test("a leader updates its databases", async (t) => {
   writeFileSync(passwordFile, "secret\n", { mode: 0o600 });
   let peers: PeerLibrary[] = [];
   let nowMs = 0;
+  let isHomeAway = false;
+  const skipped: { home: string; database: string; below: bigint }[] = [];
   const rounds = new UpdateRounds({
     roles: () =>
       builtInRoles({
@@ -50,6 +52,12 @@ test("a leader updates its databases", async (t) => {
         gateway: { user: "quorate_gateway", passwordFile },
       }),
     peers: async () => peers,
+    async letHomeSkipIds(home, database, below) {
+      if (isHomeAway) {
+        throw new Error("home is away");
+      }
+      skipped.push({ home, database, below });
+    },
     nowMs: () => nowMs,
     logger: { info: () => undefined, warn: () => undefined },
   });
@@ -60,7 +68,7 @@ test("a leader updates its databases", async (t) => {
   await server.sql("create role app login");
 
   await t.test(
-    "only when all nodes have the release; then also templates, closed databases and shards",
+    "shards at once; others only when all nodes have the release, then also templates and closed databases",
     async (t) => {
       await inDatabase("postgres", `${old}; create extension quorate_workflows version '1.0'`);
       await inDatabase("template1", old);
@@ -80,9 +88,10 @@ test("a leader updates its databases", async (t) => {
       ];
       t.equal(await round(), "waits");
       t.match(rounds.warnings, [
-        /pending in databases "closed", .* and 1 more .*\(n2 doesn't run it, n3 doesn't answer\)/,
+        /pending in databases "closed", "postgres", "template1" until .*\(n2 doesn't run it, n3 doesn't answer\)/,
       ]);
       t.equal(await inDatabase("postgres", versionsSql), "1.0");
+      t.equal(await inDatabase("shard", versionsSql), library, "a shard would serve nobody meanwhile");
 
       peers = [{ id: "n2", version: library }];
       t.equal(await round(), "done");
@@ -163,6 +172,28 @@ test("a leader updates its databases", async (t) => {
       await t.resolves(insert(table, 1));
     }
   });
+
+  await t.test(
+    "a shard stays closed until home has skipped the transaction ids that it has given",
+    async (t) => {
+      await make(
+        "gave",
+        `${old}; create extension quorate_sharding version '1.0';
+       select quorate.init_shard('s2', 's1', '{s1,s2}', array['1', quorate.own_identifier()])`,
+      );
+      const given = BigInt(String(await inDatabase("gave", "select txid_current()")));
+      isHomeAway = true;
+      t.equal(await round(), "closed");
+      t.match(rounds.warnings, [/"gave": home is away/]);
+      t.not(await inDatabase("gave", versionsSql), library);
+      isHomeAway = false;
+      t.equal(await round(), "done");
+      t.equal(await inDatabase("gave", versionsSql), library);
+      await round();
+      t.match(skipped, { length: 1, 0: { home: "s1", database: "gave" } }, "once");
+      t.ok((skipped[0]?.below ?? 0n) > given);
+    },
+  );
 
   await t.test("a lock is not waited for", async (t) => {
     await make("locked");

@@ -455,7 +455,11 @@ static char *
 conninfo_field(Jsonb *json)
 {
 	char	   *given = string_field(json, "conninfo");
-	char	   *conninfo = quorate_declare_notes(given);
+	char	   *option = strstr(given, "-cquorate.");
+
+	/* PEER(0.4): Without this option it takes us for a node of release 0.3.  libpq takes an escaped space also inside of quotes. */
+	char	   *conninfo = option == NULL ? given :
+		psprintf("%.*s-cquorate_peer.notes=on\\ %s", (int) (option - given), given, option);
 
 	if (strlen(conninfo) >= QUORUM_CONNINFO_LEN)
 		bad_request("\"conninfo\" has more than %d bytes",

@@ -255,7 +255,6 @@ parse_rule(const char *text, const char *key)
 	RuleError	error;
 
 	if (!rule_parse(text, strlen(text), rule, &error))
-		/* Frozen text: sidecars of release 0.2 look for "is no rule". */
 		bad_request("\"%s\" is no rule: %s (at character %zu)", key, error.message, error.at);
 	return rule;
 }

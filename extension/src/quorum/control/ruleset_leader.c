@@ -8,10 +8,6 @@
  * record is committed: first the file, then the joint rules are dropped.  A
  * worker that was started anew goes on from the stage that it finds.
  *
- * PEER(0.3): A leader goes on with the kind of record that its log has last,
- * stock or old.  It changes the kind by repeating the applied ruleset, so that
- * the next leader knows (earlier_peers.c).
- *
  * Runs in the control worker.  Lock: quorate_shared->lock.
  *
  *-------------------------------------------------------------------------
@@ -20,7 +16,6 @@
 
 #include "access/xlog.h"
 #include "miscadmin.h"
-#include "replication/walsender.h"
 #include "storage/proc.h"
 #include "storage/sinvaladt.h"
 #include "storage/standby.h"
@@ -31,9 +26,6 @@
 static bool holding_checkpoints = false;
 static uint64 holding_since = 0;
 
-/* QuorumClock() when we last wrote a ruleset, as each term begins with one */
-static uint64 written_at = 0;
-
 /* Keep the ruleset that this leader is going to write. */
 void
 ruleset_set_pending(uint32 term, uint64 version, const char *rule, const char *text)
@@ -42,6 +34,7 @@ ruleset_set_pending(uint32 term, uint64 version, const char *rule, const char *t
 
 	LWLockAcquire(quorate_shared->lock, LW_EXCLUSIVE);
 	pending->id.term = term;
+	pending->id.flags = RULESET_STOCK;
 	pending->id.version = version;
 	pending->id.lsn = InvalidXLogRecPtr;
 	pending->id.rulelen = strlen(rule);
@@ -79,30 +72,14 @@ hold_checkpoints(bool hold)
 	holding_checkpoints = hold;
 }
 
-static bool
-last_record_is_old(void)
-{
-	const RulesetId *applied = &quorate_shared->applied.id;
-
-	return applied->version != 0 && (applied->flags & RULESET_STOCK) == 0;
-}
-
 static void
 write_pending(void)
 {
 	Ruleset    *pending = &quorate_shared->pending;
-	bool		is_stock = !last_record_is_old() && !quorate_earlier_peer_streams();
 	XLogRecPtr	lsn;
-
-	LWLockAcquire(quorate_shared->lock, LW_EXCLUSIVE);
-	pending->id.flags = is_stock ? RULESET_STOCK : 0;
-	LWLockRelease(quorate_shared->lock);
-	if (is_stock && quorate_ruleset_is_change(&pending->id, pending->text))
-		quorate_ruleset_expect(pending->id.term, pending->id.version);
 
 	hold_checkpoints(true);
 	lsn = quorate_ruleset_insert(pending);
-	written_at = QuorumClock();
 	LWLockAcquire(quorate_shared->lock, LW_EXCLUSIVE);
 	quorate_shared->pending.id.lsn = lsn;
 	quorate_shared->stage = PENDING_WRITTEN;
@@ -131,54 +108,6 @@ apply_pending(void)
 	pfree(pending);
 }
 
-/* Does every other node that our rule names stream from us? */
-static bool
-all_nodes_stream(void)
-{
-	const RulesInForce *rules = &quorate_shared->rules;
-	QuorumPeer *peers = palloc_array(QuorumPeer, max_wal_senders);
-	int			npeers = QuorumGetPeers(peers, max_wal_senders);
-	bool		found = true;
-
-	for (int i = 0; i < rules->rule.nids && found; i++)
-	{
-		const char *id = rule_id(&rules->rule, i);
-
-		found = strcmp(id, quorate_node_id) == 0;
-		for (int j = 0; j < npeers && !found; j++)
-			found = peers[j].tli == rules->term && strcmp(peers[j].name, id) == 0;
-	}
-	pfree(peers);
-	return found;
-}
-
-/*
- * Turn to old records when a node of release 0.3 appears, and to stock records
- * when none can be left.  The repeated ruleset changes no rule, so nobody waits
- * for its record, and it may be lost.
- */
-static void
-choose_kind_of_record(void)
-{
-	bool		is_old = last_record_is_old();
-	Ruleset    *repeated;
-
-	if (quorate_earlier_peer_streams() ? is_old :
-		!is_old || QuorumClock() < written_at + EARLIER_PEER_WAIT_US || !all_nodes_stream())
-		return;
-
-	repeated = quorate_ruleset_copy(&quorate_shared->applied);
-	repeated->id.flags ^= RULESET_STOCK;
-	QuorumFlushLocal(quorate_ruleset_insert(repeated));
-	QuorumEvaluate();
-	quorate_ruleset_set_flags(repeated->id.flags);
-	pfree(repeated);
-	if (is_old)
-		ereport(LOG, (errmsg("no node runs an earlier release, so stock PostgreSQL can replay the WAL from here on")));
-	else
-		ereport(LOG, (errmsg("a node runs an earlier release, so rulesets are written in the record that it reads")));
-}
-
 /*
  * The ruleset that this server writes as a leader: write it, and see to it
  * that it is applied when it is committed.  A deposed leader keeps it as it
@@ -197,8 +126,6 @@ ruleset_step(void)
 		return;
 	}
 
-	if (quorate_shared->stage == PENDING_NONE && !control_is_stopping())
-		choose_kind_of_record();
 	if (quorate_shared->stage == PENDING_ELECTION)
 	{
 		/*

@@ -19,10 +19,6 @@
  * action of a foreign key runs one query for each parent row, but these queries fire
  * the child's statement triggers only once, so they count as part of the statement.
  *
- * The manual of release 0.1 said that statement triggers fire on each shard.  So a
- * trigger of that time may use its transition tables in any way.  Only what that
- * release could not do is reported: writing a single table, and notifying.
- *
  * Runs in client backends of a shard.  No locks.
  *
  *-------------------------------------------------------------------------
@@ -266,7 +262,7 @@ acts_for_all_shards(TriggerData *event)
 	Oid			table = RelationGetRelid(event->tg_relation);
 	Trigger    *trigger = event->tg_trigger;
 
-	return shard_rows_of(table).kind == ROWS_SHARDED && needs_announcement(trigger->tgfoid) && !shard_is_of_first_version(trigger->tgoid) &&
+	return shard_rows_of(table).kind == ROWS_SHARDED && needs_announcement(trigger->tgfoid) &&
 		(TRIGGER_FOR_ROW(trigger->tgtype) || (trigger->tgoldtable == NULL && trigger->tgnewtable == NULL) || !shard_prefers_own_rows(trigger));
 }
 
@@ -384,7 +380,7 @@ shard_note_notification(const char *channel, const char *payload)
 void
 shard_note_unknown_effect(void)
 {
-	if (OidIsValid(firing) && !shard_is_of_first_version(firing))
+	if (OidIsValid(firing))
 		shard_note_effect();
 }
 
@@ -489,9 +485,8 @@ shard_report_firing(TriggerData *event)
 		(old != NULL && tuplestore_tuple_count(old) > 0) || (new != NULL && tuplestore_tuple_count(new) > 0);
 	if (own->open_tests > 0 || (own->need == NEEDS_KEYS && new != NULL && has_leaving_rows(new, event->tg_relation)))
 		own->need = Max(own->need, NEEDS_WHOLE);
-	if (!shard_is_of_first_version(own->trigger) &&
-		((own->has_copied && ((own->has_read_others && !shard_has_shipped_rows()) || shard_reads_row_counts(event->tg_trigger->tgfoid))) ||
-		 (old != NULL && new != NULL && may_pair_across_shards(own->paired_by, event))))
+	if ((own->has_copied && ((own->has_read_others && !shard_has_shipped_rows()) || shard_reads_row_counts(event->tg_trigger->tgfoid))) ||
+		(old != NULL && new != NULL && may_pair_across_shards(own->paired_by, event)))
 		(void) note_need(NEEDS_WHOLE);
 	/* The value may come from this shard's rows, or from their absence, and any shard's value may become that of all. */
 	if (own->has_tested && has_set)
@@ -696,7 +691,7 @@ copies_each_row(PlannedStmt *plan, bool writes_single, Walk *walk)
 static bool
 is_test(PlannedStmt *plan)
 {
-	return plan->commandType == CMD_SELECT && !plan->hasModifyingCTE && transition_tables(plan) != NIL && !shard_is_of_first_version(firing);
+	return plan->commandType == CMD_SELECT && !plan->hasModifyingCTE && transition_tables(plan) != NIL;
 }
 
 /* Before a query starts.  "query" is NULL if it runs on other shards. */
@@ -722,8 +717,6 @@ shard_check_query_of_trigger(PlannedStmt *plan, QueryDesc *query)
 		return;
 	foreach_int(target, plan->resultRelations)
 		writes_single |= shard_rows_of(rt_fetch(target, plan->rtable)->relid).kind == ROWS_SINGLE;
-	if (!writes_single && shard_is_of_first_version(firing))
-		return;
 	if (!copies_each_row(plan, writes_single, &walk))
 	{
 		shard_note_effect();

@@ -38,7 +38,7 @@ ENDS_WITH_TRANSACTION(answer);
 static bool
 knows_backend_at_home(void)
 {
-	if (!shard_acts_for_home() || !shard_gateway_tells_session() || !shard_can_ask_for_numbers())
+	if (!shard_acts_for_home() || !shard_can_ask_for_numbers())
 		return false;
 	if (answer[0] == '\0')
 		strlcpy(answer, shard_ask_for_number("backend", ""), sizeof(answer));

@@ -124,7 +124,7 @@ void
 shard_check_not_behind_call(QueryDesc *query, bool is_gathered)
 {
 	bool		is_behind = has_written && query->snapshot->curcid <= written_by &&
-		!(is_gathered && statement.tables == NIL && shard_all_hide_commands());
+		!(is_gathered && statement.tables == NIL && shard_gateway_answers());
 
 	foreach_oid(table, query->snapshot->curcid <= statement.command ? statement.tables : NIL)
 		is_behind |= shard_plan_uses(query->plannedstmt, table);
@@ -452,7 +452,7 @@ shard_deliver_relays_for(PlannedStmt *plan)
 
 	foreach_node(RTEPermissionInfo, table, plan->permInfos)
 		uses_single |= shard_rows_of(table->relid).kind == ROWS_SINGLE;
-	if (uses_single && statement.tables == NIL && shard_may_call() && !shard_is_in_call && shard_all_hide_commands() &&
+	if (uses_single && statement.tables == NIL && shard_may_call() && !shard_is_in_call &&
 		((shard_is_in_sharded_trigger() && shard_is_spread() && shard_is_first_in_request(&delivered_at)) || shard_has_relays()))
 		(void) shard_call(&call);
 }
@@ -476,5 +476,4 @@ shard_define_calls(void)
 							 NULL, assign_calls, NULL);
 	shard_define_hidden_tables();
 	shard_define_seeds();
-	shard_define_client_text();
 }

@@ -130,7 +130,6 @@ extern bool shard_maintain_index_by_call(Oid function, NullableDatum *arguments,
 
 /* stand_ins.c */
 extern Query *shard_with_stand_ins(Query *query, const char *text);
-extern bool shard_has_stand_ins(void);
 extern bool shard_is_stand_in(Oid function);
 extern bool shard_call_home(const char *text, bool *is_true);
 extern void shard_forget_common_time(void);

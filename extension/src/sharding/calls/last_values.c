@@ -152,7 +152,7 @@ shard_note_copied_identities(Relation table)
 bool
 shard_can_ask_for_last_values(void)
 {
-	return has_listener() && shard_can_ask_for_numbers() && shard_has_stand_ins();
+	return has_listener() && shard_can_ask_for_numbers();
 }
 
 /* currval() of this sequence, or lastval() for InvalidOid.  The gateway answers with the value and the name in hex, or with "none". */

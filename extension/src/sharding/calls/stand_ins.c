@@ -103,17 +103,10 @@ typedef struct Redirection
 	bool		has_sublink;	/* we have added one to that */
 } Redirection;
 
-/* InvalidOid: the extension's SQL is older than version 1.2. */
 static Oid
 stand_in_function(void)
 {
 	return shard_own_function("stand_in", (Oid[]) {INTERNALOID, ANYOID}, 2);
-}
-
-bool
-shard_has_stand_ins(void)
-{
-	return OidIsValid(stand_in_function());
 }
 
 bool

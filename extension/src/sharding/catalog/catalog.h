@@ -7,8 +7,6 @@
  *	keys.c		The hash of a key, and whether it belongs to this shard.
  *	id_columns.c	The columns of a sharded table whose value belongs to one key.
  *	objects.c	Questions about PostgreSQL's own catalogs, and about the rows of a table.
- *	first_version.c	Recognize what was made while the extension's SQL had version 1.0.
- *	earlier_rules.c	What a database has kept from the time before version 1.2.
  *	own_code.c	Find and run the extension's own SQL, which keeps the map.
  *	foreign_keys.c	What foreign keys consist of, and which of them are links or far.
  *	queries.c	Questions about the queries, plans and functions that PostgreSQL hands us, and new nodes for them.
@@ -177,21 +175,6 @@ extern bool shard_is_marked(Oid database);
 extern bool shard_is_empty(Oid relation);
 extern int64 shard_count_rows(Oid relation);
 extern int64 shard_count_own_rows(Oid relation, int64 limit);
-
-/* first_version.c */
-extern bool shard_began_at_first_version(void);
-extern bool shard_is_of_first_version(Oid object);
-extern bool shard_has_probes(void);
-
-/* earlier_rules.c */
-typedef struct OwnIds
-{
-	uint64		below;			/* 0: this shard has never given its own ids to clients */
-	bool		is_exact;		/* it has given none of home's ids before that */
-} OwnIds;
-
-extern OwnIds shard_own_ids(void);
-extern bool shard_is_on(const char *setting, bool value);
 
 /* own_code.c */
 extern bool shard_in_own_code;

@@ -70,7 +70,7 @@ read_listed(Oid relation)
 	table_close(table, AccessShareLock);
 }
 
-/* InvalidOid before version 1.2 of the extension's SQL */
+/* InvalidOid until an update has made it */
 Oid
 shard_far_keys_table(void)
 {

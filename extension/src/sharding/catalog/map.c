@@ -243,7 +243,7 @@ empty_cache(HTAB *old, Size entry_size)
 	return fresh;
 }
 
-/* Version 1.0 of the table lacks the column.  So few values always stay in the row. */
+/* The column is missing until an update has added it.  So few values always stay in the row. */
 static void
 read_more_ranges(HeapTuple row, TupleDesc columns)
 {
@@ -481,7 +481,7 @@ shard_use_of(Oid function)
 		return known->use;
 
 	row = shard_read_own_row("functions", function, &columns);
-	/* A false declaration doesn't count.  Before version 1.2 the table lacks that column. */
+	/* A false declaration doesn't count.  The column is missing until an update has added it. */
 	if (row != NULL && columns->natts >= FUNCTIONS_COMPARED_ID && !heap_attisnull(row, FUNCTIONS_COMPARED_ID, columns))
 		row = NULL;
 	use.declared = row != NULL;

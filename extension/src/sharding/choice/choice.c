@@ -346,7 +346,6 @@ facts_about(QueryDesc *query, int eflags, QueryPins *found, Query *source)
 
 	facts.row_is_leaving = facts.may_read_own_rows && shard_is_row_leaving() && !has_unfinished_table(found->tables);
 	facts.is_helper = facts.is_watched && shard_is_in_helper();
-	facts.is_of_first_version = facts.is_helper && shard_is_of_first_version(shard_watched_function());
 	note_tables(&facts, query, found->tables);
 	note_ways(&facts, query, eflags);
 	if (!facts.has_all_keys)

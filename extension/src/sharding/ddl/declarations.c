@@ -137,9 +137,7 @@ quorate_sql_shard_function(PG_FUNCTION_ARGS)
 {
 	if (PG_ARGISNULL(0))
 		PG_RETURN_NULL();
-	/* Before version 1.2 of the extension's SQL, no declaration is checked. */
-	return declare(is_shard() && get_attnum(get_relname_relid("functions", this_shard.schema), "compared_id") != InvalidAttrNumber ?
-				   "SELECT quorate.set_argument($1, $2); SELECT quorate.check_argument($1)" : "SELECT quorate.set_argument($1, $2)",
+	return declare(is_shard() ? "SELECT quorate.set_argument($1, $2); SELECT quorate.check_argument($1)" : "SELECT quorate.set_argument($1, $2)",
 				   ProcedureRelationId, PG_GETARG_OID(0), &fcinfo->args[1]);
 }
 

@@ -137,12 +137,12 @@ check_concurrent_index(IndexStmt *index, Oid table)
 			element->collation == NIL && element->opclass == NIL)
 			return false;
 	}
-	if (shard_has_probes() && strcmp(index->accessMethod, "btree") == 0)
+	if (strcmp(index->accessMethod, "btree") == 0)
 		return true;
 	ereport(ERROR,
 			(errcode(ERRCODE_INVALID_TABLE_DEFINITION),
 			 errmsg("a unique index of the sharded table \"%s\" must contain its key", get_rel_name(table)),
-			 errdetail("Other shards are asked only for a B-tree, and only with version 1.1 of quorate_sharding.")));
+			 errdetail("Other shards are asked only for a B-tree.")));
 }
 
 /*
@@ -683,9 +683,6 @@ concerns_other_shards(Node *node, const char *text)
 
 /*
  * Most often nothing fires, so the call doesn't keep STABLE functions from reading other shards.
- *
- * PEER(0.3): Its gateway takes a text that begins with SET in capitals for its own, and would send it without the caller's
- * role and settings.  So we write the statement in lower case.  Later gateways can get the function's own text.
  */
 static Call
 call_to_fire(ConstraintsSetStmt *statement)

@@ -96,8 +96,7 @@ shard_lift_guards(AlterTableStmt *alter)
 {
 	List	   *tables;
 
-	/* Version 1.0 of the extension's SQL has constraints. */
-	if (!changes_type_of_key(alter) || !OidIsValid(get_relname_relid("guards", this_shard.schema)))
+	if (!changes_type_of_key(alter))
 		return NIL;
 	tables = find_all_inheritors(AlterTableLookupRelation(alter, AccessExclusiveLock), AccessExclusiveLock, NULL);
 	run_for_tables("SELECT quorate.drop_guards($1)", tables);

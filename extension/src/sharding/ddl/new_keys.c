@@ -49,8 +49,7 @@ shard_unwatched_columns(AlterTableStmt *alter, Oid table)
 	Rows		rows = shard_rows_of(table);
 	List	   *columns = NIL;
 
-	/* Version 1.0 of the extension's SQL has no links. */
-	if (rows.kind != ROWS_SHARDED || !OidIsValid(get_relname_relid("guards", this_shard.schema)))
+	if (rows.kind != ROWS_SHARDED)
 		return NIL;
 	foreach_node(AlterTableCmd, command, alter->cmds)
 	{

@@ -186,12 +186,11 @@ add_claim(Oid table)
 	return claim_of(table);
 }
 
-/* A move also takes a gateway of this release, and version 1.2 of the extension's SQL, whose marks tell change feeds of it. */
+/* A move also takes a gateway. */
 void
 shard_allow_relocation(Relocating which)
 {
-	bool		is_possible = !creating_extension && shard_gateway_has_numbers() &&
-		get_attnum(get_relname_relid("functions", this_shard.schema), "compared_id") != InvalidAttrNumber;
+	bool		is_possible = !creating_extension && shard_gateway_has_numbers();
 
 	relocating = is_possible ? which : RELOCATES_NONE;
 }
@@ -308,12 +307,11 @@ shard_report_relocation(void)
 		shard_report("moves");
 }
 
-/* A table may be left without a parent when the transaction ends.  Before version 1.3, the extension's SQL can't place it. */
+/* A table may be left without a parent when the transaction ends. */
 void
 shard_report_parentless(void)
 {
-	if (OidIsValid(shard_own_function("place_parentless_at_commit", NULL, 0)))
-		shard_report("parentless");
+	shard_report("parentless");
 }
 
 /*

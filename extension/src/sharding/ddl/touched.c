@@ -123,7 +123,7 @@ shard_begin_touching(void)
 	touched = hash_create("quorate touched objects", 64, &sizes, HASH_ELEM | HASH_BLOBS);
 }
 
-/* Version 1.0 of the extension's SQL checks all relations each time. */
+/* The table is missing until an update has made it. */
 static bool
 has_descriptions(void)
 {

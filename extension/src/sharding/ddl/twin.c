@@ -64,7 +64,6 @@ shard_end_twins_statement(Node *statement)
 	shard_renumber_types(statement, objects, atooid(type_ids));
 }
 
-/* Outside the prefix "quorate", because a server of release 0.1 refuses a login with an unknown name in it. */
 void
 shard_define_twin(void)
 {

@@ -7,8 +7,8 @@
  * transaction has updated or deleted it by then.  Most of our cursors do the same
  * (calls/cursor_locks.c).  But the pieces lock all rows when the cursor is opened if
  * it has HOLD or SCROLL, if it calls a user's VOLATILE function, if its rest joins, sorts
- * or groups the locked rows, if calls are off, or if a shard or the gateway is of
- * release 0.3.  Then each shard remembers where its locked rows are, and gives each of
+ * or groups the locked rows, or if calls are off.
+ * Then each shard remembers where its locked rows are, and gives each of
  * them a number, which is staged with the row.  The rest calls quorate.is_unchanged()
  * with that number just before it uses the row.
  *

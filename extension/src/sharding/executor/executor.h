@@ -90,7 +90,7 @@ typedef struct LateLocks
 
 /* pieces.c */
 
-/* Among the names of ARGUMENT_SETTINGS: the user of a cursor's fetch, and the beginning of its items.  Release 0.3 ignores them. */
+/* Among the names of ARGUMENT_SETTINGS: the user of a cursor's fetch, and the beginning of its items. */
 #define FETCHER_NAME	"quorate_fetcher.user"
 #define FETCHER_PREFIX	"quorate_fetch."
 

@@ -593,9 +593,8 @@ shard_require_locks_taken(const char *shape)
 	{
 		if (!locker->is_kept && (shape == NULL || strcmp(shape, locker->shape) == 0))
 			ereport(ERROR,
-					(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
-					 errmsg("this gateway cannot run FOR UPDATE or FOR SHARE with LIMIT over several shards"),
-					 errhint("It is of an older release than the shards. Finish the upgrade.")));
+					(errcode(ERRCODE_INTERNAL_ERROR),
+					 errmsg("the gateway has not taken the locks of FOR UPDATE or FOR SHARE with LIMIT")));
 	}
 }
 

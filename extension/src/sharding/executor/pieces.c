@@ -84,10 +84,7 @@ PG_FUNCTION_INFO_V1(quorate_sql_pieces);
 /* A gateway adds this if it takes the outcome "whole", see gateway/src/shards/execution/gather.ts. */
 #define WHOLE_MARK		"\n/* quorate: may stay whole */"
 
-/* A gateway adds this to a locking query if one of its shards can't number rows for changed_rows.c yet. */
-#define UPGRADE_MARK	"\n/* quorate: not all shards number rows */"
-
-/* A gateway adds this to a locking query if it and all shards can lock the rows of a cursor when they are fetched. */
+/* A gateway adds this to a locking query if the rows of its cursor may be locked when they are fetched. */
 #define LATE_LOCKS_MARK	"\n/* quorate: may lock when fetched */"
 
 const Oid	shard_argument_types[] = {TEXTOID, TEXTOID, INT8OID, INT8OID, BYTEAOID, TEXTARRAYOID, INT8OID, TEXTARRAYOID};
@@ -451,7 +448,7 @@ take_snapshot(Request *request)
 		ereport(ERROR,
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("a SERIALIZABLE transaction on several shards is not supported in a sharded database"),
-				 shard_has_serializable_rules() ? errcondition_needs_block() : 0,
+				 errcondition_needs_block(),
 				 errhint("Name one key, or use REPEATABLE READ.")));
 	if (stamp->isnull)
 		taken = request->arguments[ARGUMENT_SETTINGS].isnull ? shard_take_held_snapshot() : NULL;
@@ -594,10 +591,7 @@ reading_queries(Split *split)
 	return queries;
 }
 
-/*
- * A function couldn't be shown the rows from before an earlier shard's write.  All shards must agree, so this
- * waits for version 1.3 of the extension's SQL, which earlier releases lack.
- */
+/* A function couldn't be shown the rows from before an earlier shard's write. */
 static bool
 needs_turns(Split *split)
 {
@@ -609,7 +603,7 @@ needs_turns(Split *split)
 			return false;
 		found = found || shard_has_gathering_policy((Node *) piece->query, NULL);
 	}
-	return found && shard_gathers_in_functions && shard_gateway_tells_session() && OidIsValid(get_relname_relid("own_ids", this_shard.schema));
+	return found && shard_gathers_in_functions && shard_gateway_answers();
 }
 
 /* The functions of earlier shards will ask for the held snapshot before this shard has its turn. */
@@ -705,7 +699,7 @@ run_kept_read(Request *request)
 static Fetching
 fetching_of(Request *request, Query *query)
 {
-	if (!request->may_be_fetched || query->hasModifyingCTE || strstr(request->text, UPGRADE_MARK) != NULL)
+	if (!request->may_be_fetched || query->hasModifyingCTE)
 		return FETCH_AT_ONCE;
 	return strstr(request->text, LATE_LOCKS_MARK) != NULL && !request->keeps_rows && shard_gateway_has_calls() && standard_conforming_strings &&
 		!shard_calls_function(query, is_volatile_code, NULL) ? FETCH_LOCKING : FETCH_LOCKED;

@@ -76,7 +76,7 @@ quorate_sql_far_foreign_key(PG_FUNCTION_ARGS)
 
 /*
  * The trigger of a far key has nothing to do.  It is there so that a release which lacks this function fails
- * instead of leaving orphans on the other shards.  PEER(0.3): That release needs it to excuse a child's lookup.
+ * instead of leaving orphans on the other shards.
  */
 Datum
 quorate_sql_check_far(PG_FUNCTION_ARGS)

@@ -244,7 +244,7 @@ describe_batch(const FarBatch *batch, const ForeignKey *key)
 
 	initStringInfo(&json);
 	appendStringInfo(&json, "{\"subject\":\"%c%d", batch->duty, batch->shows_values);
-	/* PEER(0.3): The usual depth is left out, because such a gateway compares the whole subject with those of its own release. */
+	/* The usual depth is left out. */
 	for (int i = 0; i < lengthof(names) - (batch->depth == 1); i++)
 	{
 		appendStringInfoChar(&json, 'x');

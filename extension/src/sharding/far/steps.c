@@ -111,7 +111,7 @@ read_step(const char *subject, char *rows)
 		elog(ERROR, "a gateway has named a constraint that is no foreign key");
 	LockRelationOid(step.key->form->confrelid, AccessShareLock);
 	shard_compare_map_for(step.key->form->confrelid);
-	/* The depth 1 is left out.  PEER(0.3): Such a shard sends none at all. */
+	/* The depth 1 is left out. */
 	step.depth = *at != '\0' ? pg_strtoint32(read_value(&at)) : 1;
 	step.start = *at != '\0' ? (CommandId) strtou64(read_value(&at), NULL, 10) : InvalidCommandId;
 	step.source = is_of_children(step.duty) ? child : step.key->form->confrelid;

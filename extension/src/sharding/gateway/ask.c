@@ -37,9 +37,6 @@
 /* "free" has up to 38 bytes for each of 63 other shards, four bounds and a clock. */
 #define ANSWER_BYTES		2560
 
-/* PEER(0.3): Its gateway puts a clock into a verdict only if the name of the seat ends with this. */
-#define TAKES_CLOCK			":clock"
-
 PG_FUNCTION_INFO_V1(quorate_sql_answer_probes);
 
 /* Of a backend that awaits a short answer */
@@ -52,8 +49,7 @@ typedef struct Seat
 } Seat;
 
 static Seat *seats = NULL;		/* by proc number */
-static bool gateway_answers = false;
-static bool gateway_has_calls = false;
+static char *gateway_version;
 
 #define own_seat	(&seats[MyProcNumber])
 
@@ -72,21 +68,14 @@ shard_seat_wait_event(void)
 bool
 shard_gateway_answers(void)
 {
-	return gateway_answers;
-}
-
-/* A gateway of release 0.2 announces its answers, but would misread our questions and never answer a call. */
-bool
-shard_gateway_is_too_old(void)
-{
-	return gateway_answers && !gateway_has_calls;
+	return gateway_version != NULL && gateway_version[0] != '\0';
 }
 
 /* The present request comes from a gateway, so the backend may ask it questions. */
 bool
 shard_can_probe(void)
 {
-	return gateway_answers && seats != NULL && shard_is_gateways_session();
+	return shard_gateway_answers() && seats != NULL && shard_is_gateways_session();
 }
 
 bool
@@ -118,7 +107,7 @@ send_question(const char *kind, StringInfo question, uint64 number, const char *
 	hex_encode(question->data, question->len, hex);
 	ereport_on_channel(INFO, CHANNEL_PROBE,
 			(errcode(ERRCODE_QUORATE_CODE_HAS_RUN),
-			 errmsg_internal("probe %s %d:" UINT64_FORMAT TAKES_CLOCK " %s %s %s", kind,
+			 errmsg_internal("probe %s %d:" UINT64_FORMAT " %s %s %s", kind,
 							 MyProcNumber, number, shard_ranges_text(), hex, last),
 			 errhidecontext(true), errhidestmt(true)));
 	pq_flush();
@@ -221,7 +210,7 @@ shard_ask_for_number(const char *purpose, const char *text)
 	return answer;
 }
 
-/* The text is a seat, a colon, the question's number, TAKES_CLOCK, a space, and the verdict. */
+/* The text is a seat, a colon, the question's number, a space, and the verdict. */
 static void
 hand_over(char *rest, StringInfo taken)
 {
@@ -235,7 +224,6 @@ hand_over(char *rest, StringInfo taken)
 		appendStringInfoChar(taken, shard_deliver_text(rest + 5) ? 't' : 'f');
 		return;
 	}
-	rest += strcspn(rest, " ");
 	if (seat < MaxBackends && rest[0] == ' ' && rest[1] != '\0')
 	{
 		SpinLockAcquire(&seats[seat].mutex);
@@ -275,29 +263,14 @@ shard_attach_seats(void)
 		SpinLockInit(&seats[i].mutex);
 }
 
-#define NO_EFFECT	"Has no effect, because \"quorate_sharding.probes\" includes it."
-
-/* Every gateway sets all of these when it logs in, because a shard of release 0.3 reads each.  We need only the first two. */
+/* Outside the prefix "quorate", so that any server accepts it.  updates.c checks the version. */
 void
 shard_define_probes(void)
 {
-	static bool ignored[3];
-	int			flags = GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE;
-
-	DefineCustomBoolVariable("quorate_sharding.probes",
-							 "This connection's gateway answers the shard's questions and calls.",
-							 NULL,
-							 &gateway_answers, false,
-							 PGC_BACKEND, flags, NULL, NULL, NULL);
-	DefineCustomBoolVariable("quorate_sharding.calls",
-							 "This connection's gateway is of release 0.3 or later.",
-							 NULL,
-							 &gateway_has_calls, false,
-							 PGC_BACKEND, flags, NULL, NULL, NULL);
-	DefineCustomBoolVariable("quorate_sharding.numbers", NO_EFFECT, NULL, &ignored[0], false,
-							 PGC_BACKEND, flags, NULL, NULL, NULL);
-	DefineCustomBoolVariable("quorate_sharding.sorts", NO_EFFECT, NULL, &ignored[1], false,
-							 PGC_BACKEND, flags, NULL, NULL, NULL);
-	DefineCustomBoolVariable("quorate_sharding.statistics", NO_EFFECT, NULL, &ignored[2], false,
-							 PGC_BACKEND, flags, NULL, NULL, NULL);
+	DefineCustomStringVariable("quorate_sharding.gateway",
+							   "The version of this connection's gateway, which answers the shard's questions and calls.",
+							   NULL,
+							   &gateway_version, "",
+							   PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
+							   NULL, NULL, NULL);
 }

@@ -40,16 +40,6 @@
 /* See longestRequest in gateway/src/shards/fast-path/request-matcher.ts. */
 #define LONGEST_UNREAD	(64 * 1024)
 
-/* PEER(0.3): Later gateways always set it.  The name must stay accepted. */
-static bool gateway_has_texts = false;
-
-/* The gateway answers the questions "text", "began", "first" and "backend". */
-bool
-shard_gateway_tells_session(void)
-{
-	return gateway_has_texts;
-}
-
 /* Returns NULL if this backend hasn't got the client's text. */
 static const char *
 own_text(void)
@@ -70,7 +60,7 @@ own_text(void)
 bool
 shard_runs_part_of_statement(void)
 {
-	return gateway_has_texts && own_text() == NULL && shard_can_probe();
+	return shard_gateway_answers() && own_text() == NULL && shard_can_probe();
 }
 
 /* Comes before this backend gives work to other shards. */
@@ -80,7 +70,7 @@ shard_tell_client_text(void)
 	static TimestampTz told_at = 0;
 	const char *text;
 
-	if (!gateway_has_texts || !shard_is_first_in_request(&told_at))
+	if (!shard_gateway_answers() || !shard_is_first_in_request(&told_at))
 		return;
 	text = own_text();
 	if (text == NULL || strnlen(text, LONGEST_UNREAD + 1) > LONGEST_UNREAD)
@@ -99,7 +89,7 @@ shard_client_text(void)
 
 	if (text != NULL)
 		return text;
-	if (!gateway_has_texts || !shard_can_probe())
+	if (!shard_gateway_answers() || !shard_can_probe())
 		return debug_query_string;
 	if (asked_at != quorate_request_time())
 	{
@@ -136,15 +126,4 @@ shard_client_time(void)
 		asked_at = quorate_request_time();
 	}
 	return answer;
-}
-
-void
-shard_define_client_text(void)
-{
-	DefineCustomBoolVariable("quorate_sharding.texts",
-							 "This connection's gateway tells the text of its client's statement, and describes its backend at home.",
-							 NULL,
-							 &gateway_has_texts, false,
-							 PGC_BACKEND, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE,
-							 NULL, NULL, NULL);
 }

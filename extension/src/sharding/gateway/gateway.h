@@ -37,7 +37,6 @@ extern Size shard_seats_size(void);
 extern void shard_attach_seats(void);
 extern bool shard_has_seats(void);
 extern bool shard_gateway_answers(void);
-extern bool shard_gateway_is_too_old(void);
 extern bool shard_can_probe(void);
 extern uint32 shard_seat_wait_event(void);
 extern StringInfo shard_ask_gateway(const char *kind, StringInfo question, const char *waiter);
@@ -84,11 +83,9 @@ extern char *shard_exact_text(Datum value, Oid type);
 extern char *shard_literal(Datum value, bool is_null, Oid type, bool with_type);
 
 /* client_text.c */
-extern bool shard_gateway_tells_session(void);
 extern void shard_tell_client_text(void);
 extern const char *shard_client_text(void);
 extern TimestampTz shard_client_time(void);
 extern bool shard_runs_part_of_statement(void);
-extern void shard_define_client_text(void);
 
 #endif							/* QUORATE_SHARDING_GATEWAY_H */

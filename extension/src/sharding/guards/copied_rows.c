@@ -85,7 +85,7 @@ quorate_sql_watch_copied_row(PG_FUNCTION_ARGS)
 	PG_RETURN_BOOL(true);
 }
 
-/* Version 1.1 of the extension's SQL lacks the function. */
+/* The function is missing until an update has made it. */
 static bool
 can_watch_copies(void)
 {

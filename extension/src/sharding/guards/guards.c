@@ -301,8 +301,7 @@ shard_check_plan(QueryDesc *query, int eflags)
 /*
  * COPY computes identity values without the planner, so it would take them from
  * this shard's own sequence.  "is_filled" means that a gateway has replaced the
- * DEFAULT marker by values.  A gateway of an older release refuses such a
- * statement itself.
+ * DEFAULT marker by values.
  */
 static void
 check_copied_identities(CopyStmt *copy, Relation table, bool is_filled)

@@ -37,7 +37,7 @@ declaration_holds(const Facts *facts)
 bool
 shard_trusts_code(const Facts *facts)
 {
-	return declaration_holds(facts) && (!facts->is_helper || facts->is_of_first_version) && !facts->has_far_keys;
+	return declaration_holds(facts) && !facts->is_helper && !facts->has_far_keys;
 }
 
 /* Rows that a foreign key joins may be apart for the moment.  Each is still found by its key or its own id, but a write also concerns its links. */

@@ -53,7 +53,6 @@ typedef struct Facts
 	bool		may_insert_own_rows;
 	bool		is_watched;		/* promises.c checks its scans */
 	bool		is_helper;		/* it is watched, but not declared itself */
-	bool		is_of_first_version;	/* release 0.1 has made the helper, and let it look up any id */
 
 	/* The transaction */
 	bool		has_shipped_rows;

@@ -14,8 +14,7 @@
  *	  come from an outer row, then also whenever the scan ends.
  *	- Nobody has promised anything for a helper, which is an undeclared function that such
  *	  code calls.  If its scan looks up an id, that may belong to another key.  So the scan
- *	  must find a row, and only rows of the caller's key.  Helpers that were made with
- *	  release 0.1 get the empty result, as they did there.
+ *	  must find a row, and only rows of the caller's key.
  *
  * Runs in backends of a shard.  No locks.
  *
@@ -346,7 +345,7 @@ watch_scan(ScanState *scan, Node *conditions, Bitmapset *joined)
 	if (is_complete(watch.ids))
 	{
 		watch.key = key_in_slot(scan);
-		watch.must_find = bms_is_empty(scan->ps.plan->extParam) && !shard_is_of_first_version(shard_watched_function());
+		watch.must_find = bms_is_empty(scan->ps.plan->extParam);
 	}
 	else
 		watch.ids = NULL;

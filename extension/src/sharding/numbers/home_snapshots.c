@@ -223,11 +223,24 @@ quorate_sql_add_unseen_ids(PG_FUNCTION_ARGS)
 	PG_RETURN_TEXT_P(cstring_to_text(merged_text(&own, true, text_to_cstring(PG_GETARG_TEXT_PP(1)))));
 }
 
+/* Returns home's snapshot.  Home takes an id before it, and "next" becomes the number after that id, or 0. */
+static char *
+ask_with_next_id(uint64 *next)
+{
+	char	   *answer = shard_ask_for_number("snapshot", "0");
+	char	   *rest = strchr(answer, ' ');
+
+	*next = rest != NULL ? strtou64(rest, NULL, 10) : 0;
+	if (rest != NULL)
+		*rest = '\0';
+	return answer;
+}
+
 static char *
 text_on_leader(Snapshot own)
 {
 	uint64		mark = shard_mark_of(own->xmin);
-	char	   *text = merged_text(own, false, mark != 0 ? shard_ask_for_number("snapshot", "") : shard_ask_to_skip_ids(0, &mark));
+	char	   *text = merged_text(own, false, mark != 0 ? shard_ask_for_number("snapshot", "") : ask_with_next_id(&mark));
 	char	   *rest;
 	uint64		xmin = strtou64(text, &rest, 10);
 
@@ -244,7 +257,6 @@ shard_homes_snapshot(void)
 
 	if (last.text == NULL || last.statement != statement || (statement != 0 && last.snapshot != own))
 	{
-		shard_let_home_reach(shard_own_ids().below);
 		last.text = MemoryContextStrdup(TopTransactionContext, own->takenDuringRecovery ?
 										shard_ask_for_number("follower", text_for_leader(own)) : text_on_leader(own));
 		shard_note_read_elsewhere();

@@ -106,11 +106,9 @@ transaction_id(void)
 {
 	char	   *answer;
 	uint64		id;
-	bool		is_too_low;
 
 	if (known_id != 0)
 		return known_id;
-	shard_let_home_reach(shard_own_ids().below);
 	answer = shard_ask_for_number("id", IsTransactionBlock() ? "block" : can_be_repeated() ? "repeatable" : "alone");
 	if (strcmp(answer, "repeat") == 0)
 	{
@@ -127,13 +125,12 @@ transaction_id(void)
 				 errdetail("Its id is unique, but shard \"%s\" could not join the transaction at this point.", NameStr(this_shard.home)),
 				 errhint("Call pg_current_xact_id() earlier, between BEGIN and COMMIT.")));
 	id = strtou64(answer + strcspn(answer, " "), NULL, 10);
-	/* Home had given the id before it skipped ours.  So this transaction gets our own, as earlier ones did. */
-	is_too_low = shard_own_ids().is_exact && id < shard_own_ids().below;
-	if (is_too_low)
-		id = U64FromFullTransactionId(GetTopFullTransactionId());
+	/* Home serves while it skips our own ids, so this transaction may have begun there before that. */
+	if (shard_own_ids().is_exact && id < shard_own_ids().below)
+		shard_refuse(ERRCODE_T_R_SERIALIZATION_FAILURE,
+					 errmsg("this transaction got its id before shard \"%s\" was upgraded", NameStr(this_shard.name)),
+					 errhint("Run the transaction again."));
 	shard_note_homes_id(id);
-	if (is_too_low)
-		shard_let_home_reach(id + 1);
 	known_id = id;
 	return known_id;
 }
@@ -172,7 +169,6 @@ shared_status(Call *call, FunctionCallInfo fcinfo)
 
 	if (shard_gave_own_id(id))
 		return call_original(call, fcinfo);
-	shard_let_home_reach(shard_own_ids().below);
 	answer = shard_ask_for_number("status", psprintf(UINT64_FORMAT, id));
 	shard_note_read_elsewhere();
 	if (strcmp(answer, "unknown") == 0)
@@ -180,27 +176,15 @@ shared_status(Call *call, FunctionCallInfo fcinfo)
 	PG_RETURN_TEXT_P(cstring_to_text(answer));
 }
 
-static bool
-gives_feed_positions(void)
-{
-	return shard_is_on(FEED_POSITIONS_NAME, wants_feed_positions);
-}
-
-static const char *
-show_feed_positions(void)
-{
-	return gives_feed_positions() ? "on" : "off";
-}
-
 static Datum
 shared_position(Call *call, FunctionCallInfo fcinfo)
 {
-	if (this_shard.is_home && !gives_feed_positions())
+	if (this_shard.is_home && !wants_feed_positions)
 		return call_original(call, fcinfo);
 	if (call->asked_at < GetCurrentStatementStartTimestamp() || call->asked_in != GetCurrentCommandId(false) ||
 		TimestampDifferenceExceeds(call->asked_at, GetCurrentTimestamp(), POSITION_LIFE_MS))
 	{
-		char	   *answer = shard_ask_for_number("position", psprintf("%s%s", call->substitute->name, gives_feed_positions() ? "" : " home"));
+		char	   *answer = shard_ask_for_number("position", psprintf("%s%s", call->substitute->name, wants_feed_positions ? "" : " home"));
 
 		if (strcmp(answer, "own") == 0)
 			return call_original(call, fcinfo);
@@ -385,7 +369,7 @@ shard_check_number_call(Oid function, bool is_original)
 	if (this_shard.is_home || is_original)
 		return;
 	needs_home = function == F_PG_CREATE_LOGICAL_REPLICATION_SLOT;
-	if ((needs_home || shard_is_id_function(function)) && shard_speaks_for_database() && shard_has_substitute(F_TXID_CURRENT) &&
+	if ((needs_home || shard_is_id_function(function)) && shard_speaks_for_database() &&
 		(needs_home || !shard_definition_takes_call()))
 		shard_refuse(ERRCODE_QUORATE_NOT_HERE,
 					 errmsg("%s() would answer for shard \"%s\" alone", get_func_name(function), NameStr(this_shard.name)),
@@ -393,7 +377,6 @@ shard_check_number_call(Oid function, bool is_original)
 					 errhint("Call it in a statement or in the body of a function."));
 }
 
-/* Outside the prefix "quorate", because a server of an earlier release refuses a login with an unknown name in it. */
 void
 shard_define_numbers(void)
 {
@@ -402,5 +385,5 @@ shard_define_numbers(void)
 							 "Off: it gives that of the first shard.",
 							 &wants_feed_positions, true,
 							 PGC_USERSET, GUC_NO_SHOW_ALL | GUC_NOT_IN_SAMPLE,
-							 NULL, NULL, show_feed_positions);
+							 NULL, NULL, NULL);
 }

@@ -6,7 +6,7 @@
  *	numbers.c		The database's transaction ids, WAL positions, slots and logical messages.
  *	copy_versions.c	The xmin of a reference table's row, for a query away from home.
  *	home_snapshots.c	pg_current_snapshot() away from home, in terms of home's ids.
- *	own_ids.c		Let home's counter pass the transaction ids that another shard has given.
+ *	own_ids.c		The transaction ids that a shard gave to clients before all got home's.
  *	bounds.c		Accept a bound for xmin only if there is evidence that it is this shard's number.
  *	translations.c	What the numbers of home's snapshots stand for as bounds of this shard's xmin.
  *	stored_calls.c	Substitutes in the expressions that have no plan.
@@ -31,8 +31,13 @@ extern void shard_note_homes_id(uint64 id);
 extern Datum shard_homes_snapshot(void);
 
 /* own_ids.c */
-extern char *shard_ask_to_skip_ids(uint64 wanted, uint64 *next);
-extern void shard_let_home_reach(uint64 number);
+typedef struct OwnIds
+{
+	uint64		below;			/* 0: this shard has never given its own ids to clients */
+	bool		is_exact;		/* it has given none of home's ids before that */
+} OwnIds;
+
+extern OwnIds shard_own_ids(void);
 extern bool shard_gave_own_id(uint64 id);
 
 /* bounds.c */

@@ -1,20 +1,20 @@
 /*-------------------------------------------------------------------------
  *
  * own_ids.c
- *	  Let home's counter pass the transaction ids that another shard has given.
+ *	  The transaction ids that a shard gave to clients before all got home's.
  *
  * Before version 1.2 of the extension's SQL, each shard gave clients its own ids.  A
  * program that has stored those expects later ids to be higher, and snapshots to show
- * the old ones as ended.  So before such a shard first hands on a number of home, it
- * has home skip the ids up to its own of that time (catalog/earlier_rules.c).  A
- * database in which nobody asks for ids pays nothing.
+ * the old ones as ended.  The update to version 1.3 notes in quorate.own_ids how far
+ * they may go, and the shard's sidecar has home skip them before the next update
+ * (sidecar/src/extensions/update-rounds.ts).
  *
  * Home skips an id by giving it to an empty subtransaction.  Setting the counter would
  * be quicker, but followers take each id of a gap for a running transaction, and have
  * room for only a few thousand.  The skipped ids also count as committed, which is true
  * of all ids that are stored in rows.
  *
- * Runs in client backends of a shard.  No locks.
+ * Runs in client backends of a shard.  Locks: AccessShareLock on our table, for a moment.
  *
  *-------------------------------------------------------------------------
  */
@@ -24,12 +24,9 @@
 #include "access/xact.h"
 #include "miscadmin.h"
 #include "utils/resowner.h"
-#include "utils/wait_event.h"
 
 #include "sharding/catalog/catalog.h"
-#include "sharding/gateway/gateway.h"
 #include "sharding/numbers/numbers.h"
-#include "sharding/state/state.h"
 
 /* One transaction skips at most so many. */
 #define IDS_AT_ONCE		20000
@@ -38,10 +35,21 @@
 /* Skipping pauses at this age of the oldest id, so that it can't outrun vacuum and stop home's writes. */
 #define HIGHEST_AGE		1000000000
 
-#define PAUSE_MS		100
-#define MOST_PAUSES		300
+/* Of quorate.own_ids */
+enum
+{
+	OWN_IDS_BELOW = 1, OWN_IDS_IS_EXACT
+};
 
 PG_FUNCTION_INFO_V1(quorate_sql_skip_ids);
+PG_FUNCTION_INFO_V1(quorate_sql_has_id_of_first_version);
+
+/* The update to version 1.2 calls this to fill a table that the update to 1.4 drops. */
+Datum
+quorate_sql_has_id_of_first_version(PG_FUNCTION_ARGS)
+{
+	PG_RETURN_BOOL(false);
+}
 
 /* (up to), at home: takes at least one id.  Returns the number after the last one, or null if vacuum must come first. */
 Datum
@@ -73,50 +81,23 @@ quorate_sql_skip_ids(PG_FUNCTION_ARGS)
 	PG_RETURN_INT64(next);
 }
 
-/*
- * Returns home's snapshot, which it has taken after quorate.skip_ids().  "next" becomes the result of that, or 0 if
- * home or the gateway couldn't call it.
- */
-char *
-shard_ask_to_skip_ids(uint64 wanted, uint64 *next)
+OwnIds
+shard_own_ids(void)
 {
-	char	   *answer = shard_ask_for_number("snapshot", psprintf(UINT64_FORMAT, wanted));
-	char	   *rest = strchr(answer, ' ');
+	static OwnIds known;
+	static bool is_known = false;
 
-	*next = rest != NULL ? strtou64(rest, NULL, 10) : 0;
-	if (rest != NULL)
-		*rest = '\0';
-	return answer;
-}
-
-/*
- * Returns when home's counter has reached this number.  If home can't skip ids yet, a database that has already used
- * home's ids goes on as before, because waiting would repair nothing that its programs haven't met already.
- */
-void
-shard_let_home_reach(uint64 number)
-{
-	static uint64 reached = 0;
-
-	for (int pauses = 0; reached < number;)
+	if (!is_known)
 	{
-		uint64		next;
+		TupleDesc	columns;
+		HeapTuple	row = shard_read_own_row("own_ids", InvalidOid, &columns);
 
-		CHECK_FOR_INTERRUPTS();
-		pfree(shard_ask_to_skip_ids(number, &next));
-		reached = Max(reached, next);
-		if (next != 0)
-			continue;
-		if (!shard_own_ids().is_exact)
-			return;
-		if (++pauses > MOST_PAUSES)
-			shard_refuse(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
-						 errmsg("shard \"%s\" cannot yet give transaction ids above those that shard \"%s\" gave before the upgrade",
-								NameStr(this_shard.home), NameStr(this_shard.name)),
-						 errhint("Upgrade all gateways, and wait until \"quorate status\" shows no pending update. Then see whether \"quorate vacuum\" shows old transaction ids on shard \"%s\".",
-								 NameStr(this_shard.home)));
-		shard_pause(PAUSE_MS, PG_WAIT_EXTENSION);
+		if (row != NULL)
+			known = (OwnIds) {DatumGetInt64(shard_column(row, columns, OWN_IDS_BELOW)),
+			DatumGetBool(shard_column(row, columns, OWN_IDS_IS_EXACT))};
+		is_known = true;
 	}
+	return known;
 }
 
 /* Only this shard knows what has become of that transaction. */

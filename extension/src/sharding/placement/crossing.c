@@ -28,17 +28,11 @@ PG_FUNCTION_INFO_V1(quorate_sql_may_become_far);
 
 static bool is_automatic = true;
 
-static const char *
-show_automatic(void)
-{
-	return shard_is_on(AUTOMATIC_NAME, is_automatic) ? "on" : "off";
-}
-
 /* May this session make a foreign key far although nobody has asked for that? */
 bool
 shard_may_become_far(void)
 {
-	return shard_is_on(AUTOMATIC_NAME, is_automatic) && shard_gateway_has_calls() && is_shard() && OidIsValid(shard_far_keys_table());
+	return is_automatic && shard_gateway_has_calls() && is_shard();
 }
 
 Datum
@@ -73,7 +67,7 @@ shard_may_have_far_children(Oid constraint)
 		return false;
 	if (shard_is_far(constraint))
 		return true;
-	if (declared->convalidated || !shard_gateway_has_calls() || shard_gateway_map[0] == '\0' || !OidIsValid(shard_far_keys_table()))
+	if (declared->convalidated || !shard_gateway_has_calls() || shard_gateway_map[0] == '\0')
 		return false;
 	key = shard_read_foreign_key(constraint);
 	return shard_rows_of(key->form->conrelid).kind == ROWS_SHARDED && shard_rows_of(key->form->confrelid).kind == ROWS_SHARDED &&
@@ -116,5 +110,5 @@ shard_define_far_keys(void)
 							 "While it is off, such a definition or row is refused.",
 							 &is_automatic, true,
 							 PGC_USERSET, 0,
-							 NULL, NULL, show_automatic);
+							 NULL, NULL, NULL);
 }

@@ -310,15 +310,11 @@ is_random(Oid function)
 		strncmp(name, "random", 6) == 0 || strncmp(name, "uuidv", 5) == 0;
 }
 
-/*
- * A value travels without its compression, so these must run where it is stored.  Earlier
- * releases leave them to the rest, so this waits for version 1.2 of the extension's SQL.
- */
+/* A value travels without its compression, so these must run where it is stored. */
 bool
 shard_describes_storage(Oid function)
 {
-	return (function == F_PG_COLUMN_SIZE || function == F_PG_COLUMN_COMPRESSION || function == F_PG_COLUMN_TOAST_CHUNK_ID) &&
-		shard_has_substitute(F_TXID_CURRENT);
+	return function == F_PG_COLUMN_SIZE || function == F_PG_COLUMN_COMPRESSION || function == F_PG_COLUMN_TOAST_CHUNK_ID;
 }
 
 /* A stable function of a user may read a table that only home has. */

@@ -266,10 +266,7 @@ is_distance(Expr *expression)
 	return found;
 }
 
-/*
- * As in "ORDER BY embedding <-> (SELECT ...) LIMIT 5".  Earlier releases cut such a query
- * differently, so this waits for version 1.2 of the extension's SQL, which they lack.
- */
+/* As in "ORDER BY embedding <-> (SELECT ...) LIMIT 5" */
 static void
 share_in_distance(Query *query, Splitter *splitter)
 {
@@ -278,7 +275,7 @@ share_in_distance(Query *query, Splitter *splitter)
 	if (query->limitCount == NULL || query->sortClause == NIL || query->rowMarks != NIL)
 		return;
 	first = get_sortgroupclause_tle(linitial(query->sortClause), query->targetList);
-	if (is_distance(first->expr) && shard_has_substitute(F_TXID_CURRENT))
+	if (is_distance(first->expr))
 		(void) share_in_condition((Node *) first->expr, splitter);
 }
 
@@ -388,12 +385,10 @@ own_call(const char *name, const Oid *types, int count, Oid result, List *argume
 	return (Node *) makeFuncExpr(function, result, copyObject(arguments), get_typcollation(result), InvalidOid, COERCE_EXPLICIT_CALL);
 }
 
-/* True on one shard, which takes the rows that have no key.  Version 1.0 of the extension's SQL gives them to all. */
+/* True on one shard, which takes the rows that have no key. */
 static Node *
 takes_keyless_rows(void)
 {
-	if (!shard_has_probes())
-		return makeBoolConst(true, false);
 	return own_call("takes_follower", (Oid[]) {ANYELEMENTOID, TEXTARRAYOID}, 2, BOOLOID,
 					list_make2(makeNullConst(INT4OID, -1, InvalidOid), makeNullConst(TEXTARRAYOID, -1, get_typcollation(TEXTARRAYOID))));
 }
@@ -461,8 +456,7 @@ if_first(Query *insert, Node *condition)
 	CaseExpr   *choice = makeNode(CaseExpr);
 	CaseWhen   *first = makeNode(CaseWhen);
 
-	if (conflict == NULL || conflict->action != ONCONFLICT_NOTHING || conflict->arbiterElems == NIL || conflict->arbiterWhere != NULL ||
-		!shard_has_probes())
+	if (conflict == NULL || conflict->action != ONCONFLICT_NOTHING || conflict->arbiterElems == NIL || conflict->arbiterWhere != NULL)
 		return condition;
 	table = relation_open(rt_fetch(insert->resultRelation, insert->rtable)->relid, NoLock);
 	has_triggers = table->trigdesc != NULL && table->trigdesc->trig_insert_before_row;

@@ -572,7 +572,7 @@ relay_rows(PlanState *node)
 			count = 0;
 		}
 	}
-	if (count == 0 && (node->state->es_processed > 0 || !has_statement_triggers(table) || !shard_all_hide_commands()))
+	if (count == 0 && (node->state->es_processed > 0 || !has_statement_triggers(table) || !shard_gateway_answers()))
 		return NULL;
 	end_rows(&parcel, node->state);
 	if (!insert_at_once(target, &parcel, needs_count, &count))

@@ -143,7 +143,7 @@ shard_note_draws_of(Query *query)
 	foreach_node(CommonTableExpr, each, query->cteList)
 		shard_note_draws_of(castNode(Query, each->ctequery));
 	if (query->commandType != CMD_INSERT ||
-		shard_rows_of(rt_fetch(query->resultRelation, query->rtable)->relid).kind != ROWS_SHARDED || !shard_has_probes())
+		shard_rows_of(rt_fetch(query->resultRelation, query->rtable)->relid).kind != ROWS_SHARDED)
 		return;
 	query->targetList = (List *) note_draws((Node *) query->targetList, NULL);
 	foreach_node(RangeTblEntry, entry, query->rtable)
@@ -158,9 +158,7 @@ redirect_notify(Node *node, Oid *ours)
 	{
 		if (!OidIsValid(*ours))
 			*ours = shard_own_function("notify_listeners", (Oid[]) {TEXTOID, TEXTOID}, 2);
-		/* Version 1.0 of the extension's SQL lacks it. */
-		if (OidIsValid(*ours))
-			((FuncExpr *) node)->funcid = *ours;
+		((FuncExpr *) node)->funcid = *ours;
 	}
 	return false;
 }

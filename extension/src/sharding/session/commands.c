@@ -64,13 +64,6 @@ typedef struct Origin
 static List *origins = NIL;
 ENDS_WITH_TRANSACTION(origins);
 
-/* PEER(0.3): Such a shard ignores these items.  None is left once the extension's SQL has version 1.3. */
-bool
-shard_all_hide_commands(void)
-{
-	return shard_gateway_tells_session() && OidIsValid(get_relname_relid("far_keys", this_shard.schema));
-}
-
 /* A shard may leave the transaction and join it again, and then counts from the start. */
 static char *
 own_origin(void)

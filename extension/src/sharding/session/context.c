@@ -11,8 +11,7 @@
  *
  * All formats have a list of names and values.  It has the settings that the transaction
  * has changed, because the gateway has given all shards the others.  Whatever is no
- * ordinary setting has a name that begins with STATE_PREFIX.  A shard of release 0.3
- * takes such a name for a custom setting, which does no harm.
+ * ordinary setting has a name that begins with STATE_PREFIX.
  *
  * Runs in client backends of a shard.  No locks.
  *
@@ -92,7 +91,7 @@ is_state(const char *name)
 	return pg_strncasecmp(name, STATE_PREFIX, strlen(STATE_PREFIX)) == 0;
 }
 
-/* PEER(0.3): Such a shard keeps the name as an empty setting, and may send that along. */
+/* An empty item counts as missing. */
 static const char *
 state_in(List *items, const char *name)
 {
@@ -320,7 +319,7 @@ enter(Context *context, int security)
 {
 	const char *time = state_in(context->items, STATE_TIME);
 
-	/* PEER(0.3): Such a shard sends only the user and the settings. */
+	/* A context may have only the user and the settings. */
 	if (time != NULL)
 	{
 		/* This backend may be waiting inside a SECURITY DEFINER function, where PostgreSQL forbids a new role. */

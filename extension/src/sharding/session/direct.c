@@ -4,14 +4,9 @@
  *	  Keep direct connections from mistaking one shard's rows for the whole table.
  *
  * Whoever bypasses the gateways must ask for one shard's rows, by
- * "quorate_sharding.one_shard".  The name is outside the prefix "quorate",
- * because a server of release 0.1 refuses a login with an unknown name in it.
+ * "quorate_sharding.one_shard".
  *
- * Release 0.1 printed a shard's plain address for that purpose.  So in a database
- * that was a shard then, a client needn't ask, unless the setting is set to off.
- *
- * Quorate's own sessions needn't ask: those of release 0.1 don't know how.
- * They are the superuser's, on the socket, and named "quorate ...".
+ * Quorate's own sessions needn't ask.  They are the superuser's, on the socket, and named "quorate ...".
  *
  * Runs in all backends and background workers of a shard.  No locks.
  *
@@ -27,7 +22,6 @@
 #include "tcop/tcopprot.h"
 #include "utils/acl.h"
 #include "utils/guc.h"
-#include "utils/guc_tables.h"
 #include "utils/lsyscache.h"
 
 #include "clients/clients.h"
@@ -41,9 +35,6 @@
 #define SETTING		"quorate_sharding.one_shard"
 
 static bool one_shard = false;
-
-/* This session has used a sharded table without having asked. */
-static bool has_used_part = false;
 
 static bool
 is_own_session(void)
@@ -70,15 +61,6 @@ bool
 shard_wants_a_part(void)
 {
 	return has_asked() || is_own_session();
-}
-
-/* The client may have got its address from release 0.1.  These two programs take any database for a whole one. */
-bool
-shard_has_old_address(void)
-{
-	return (MyProcPort != NULL || IsParallelWorker()) && !quorate_is_pooled() && shard_gateway_map[0] == '\0' &&
-		strcmp(application_name, "vacuumlo") != 0 && strcmp(application_name, "pg_cron") != 0 &&
-		find_option(SETTING, false, false, ERROR)->source == PGC_S_DEFAULT && shard_began_at_first_version();
 }
 
 static bool
@@ -108,23 +90,20 @@ shard_check_direct_use(Oid relation)
 {
 	if (shard_wants_a_part() || shard_has_all_keys() || AmAutoVacuumWorkerProcess())
 		return;
-	if (shard_has_old_address())
-		has_used_part = true;
-	else
-		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
-					 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
-					 errdetail("It runs on shard \"%s\", without a gateway.", NameStr(this_shard.name)),
-					 strcmp(application_name, "vacuumlo") == 0 ?
-					 errhint("vacuumlo does not work in a sharded database. Run this through a gateway, with a NOT EXISTS for each column that refers to large objects: %s",
-							 "SELECT lo_unlink(m.oid) FROM pg_largeobject_metadata m WHERE NOT EXISTS (SELECT FROM the_table t WHERE t.the_column = m.oid)") :
-					 errhint("Connect through a gateway: \"quorate url\" prints its address. If you want only this shard's rows, set \"quorate_sharding.one_shard\" to on."));
+	shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
+				 errmsg("this session would see only one shard's rows of \"%s\"", get_rel_name(relation)),
+				 errdetail("It runs on shard \"%s\", without a gateway.", NameStr(this_shard.name)),
+				 strcmp(application_name, "vacuumlo") == 0 ?
+				 errhint("vacuumlo does not work in a sharded database. Run this through a gateway, with a NOT EXISTS for each column that refers to large objects: %s",
+						 "SELECT lo_unlink(m.oid) FROM pg_largeobject_metadata m WHERE NOT EXISTS (SELECT FROM the_table t WHERE t.the_column = m.oid)") :
+				 errhint("Connect through a gateway: \"quorate url\" prints its address. If you want only this shard's rows, set \"quorate_sharding.one_shard\" to on."));
 }
 
 /* vacuumlo removes each large object for which it finds no row. */
 void
 shard_check_unlink(void)
 {
-	if ((has_asked() || has_used_part) && !shard_has_all_keys())
+	if (has_asked() && !shard_has_all_keys())
 		shard_refuse(ERRCODE_QUORATE_ONLY_A_PART,
 					 errmsg("cannot remove a large object in a session that has asked for one shard's rows"),
 					 errdetail("Rows on other shards may refer to it."),

@@ -50,7 +50,6 @@
 #define REFUSAL_DETAIL		"Temporary objects are on shard \"%s\"."
 #define SETTING_HINT		"Give the code its values in settings, with set_config() and current_setting()."
 
-/* A shard of release 0.3 takes a name with this mark for that of a table, which does no harm. */
 #define FUNCTION_MARK	'('
 
 /* Separated by commas, and quoted like identifiers.  The name of a function begins with the mark. */

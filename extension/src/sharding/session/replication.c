@@ -86,7 +86,7 @@ decoded_tables(LogicalDecodingContext *context)
 static void
 check_decoded_tables(LogicalDecodingContext *context)
 {
-	List	   *tables = is_shard() && !shard_has_old_address() ? decoded_tables(context) : NIL;
+	List	   *tables = is_shard() ? decoded_tables(context) : NIL;
 
 	foreach_oid(table, tables)
 	{

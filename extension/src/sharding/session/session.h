@@ -106,7 +106,6 @@ extern void shard_run_in_context(Context *context, void (*run) (void *), void *a
 extern void shard_search_temporary_last(void);
 
 /* commands.c */
-extern bool shard_all_hide_commands(void);
 extern List *shard_add_causes(List *items);
 extern void shard_note_begun_write(uint64 number);
 extern bool shard_is_before_write(Snapshot snapshot);
@@ -138,7 +137,6 @@ extern void shard_attach_setvals(void);
 /* direct.c */
 extern void shard_define_one_shard(void);
 extern bool shard_wants_a_part(void);
-extern bool shard_has_old_address(void);
 extern void shard_check_direct_use(Oid relation);
 extern void shard_check_unlink(void);
 extern bool shard_speaks_for_database(void);

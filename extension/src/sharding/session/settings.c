@@ -240,18 +240,6 @@ check_setter(const char *name)
 		shard_refuse_setting(name);
 }
 
-/* A gateway sets the map before each statement that it has planned. */
-static bool
-check_map(char **newval, void **extra, GucSource source)
-{
-	if ((*newval)[0] == '\0' || !shard_gateway_is_too_old())
-		return true;
-	GUC_check_errcode(ERRCODE_FEATURE_NOT_SUPPORTED);
-	GUC_check_errmsg("this gateway's release of Quorate is too old for the shard");
-	GUC_check_errhint("Upgrade the gateway.");
-	return false;
-}
-
 static void
 assign_map(const char *newval, void *extra)
 {
@@ -348,7 +336,7 @@ shard_define_settings(void)
 							   "A shard with another map refuses the statement. Empty: nothing is compared.",
 							   &shard_gateway_map, "",
 							   PGC_USERSET, of_gateway | GUC_NO_RESET_ALL,
-							   check_map, assign_map, NULL);
+							   NULL, assign_map, NULL);
 	DefineCustomEnumVariable("quorate.nested",
 							 "Whether functions may read sharded tables.",
 							 "They would see only the rows of this shard. \"none\": the statement itself may not, either.",

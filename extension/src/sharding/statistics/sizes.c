@@ -82,7 +82,7 @@ redirect_sizes(Node *node, void *context)
 		FuncExpr   *call = (FuncExpr *) node;
 		Oid			ours = shard_own_function("size_over_shards", (Oid[]) {OIDOID, ANYOID, TEXTOID}, 3);
 
-		/* Version 1.0 of the extension's SQL lacks it. */
+		/* It is missing until an update has made it. */
 		if (OidIsValid(ours))
 		{
 			Const	   *function = shard_make_id(OIDOID, call->funcid);

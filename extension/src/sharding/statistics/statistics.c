@@ -906,7 +906,6 @@ quorate_sql_statistics(PG_FUNCTION_ARGS)
 	return shard_answer_each(fcinfo, answer_to);
 }
 
-/* It is outside the prefix "quorate", because a server of an earlier release refuses an unknown name in it. */
 void
 shard_define_statistics(void)
 {

@@ -133,14 +133,10 @@ quorate_sql_lend_snapshot(PG_FUNCTION_ARGS)
  * ------------------------------------------------------------------------
  */
 
-/*
- * Version 1.2 of the SQL is installed only when every possible leader can lend.
- * Gateways that answer for statistics also know this question.
- */
 bool
 can_borrow_snapshot(void)
 {
-	return RecoveryInProgress() && shard_can_probe() && shard_has_serializable_rules();
+	return RecoveryInProgress() && shard_can_probe() && is_shard();
 }
 
 static uint64

@@ -118,7 +118,6 @@ shard_ceiling_for(int64 wanted)
 				(errcode(ERRCODE_FEATURE_NOT_SUPPORTED),
 				 errmsg("a follower of shard \"%s\" cannot share a snapshot with other shards",
 						NameStr(this_shard.name)),
-				 errdetail("That needs a gateway of release 0.3, and the updated SQL of the extensions."),
 				 errhint("Read on the leaders, or set \"quorate.snapshot\" to \"local\".")));
 
 	table = table_open(relation, AccessShareLock);

@@ -116,15 +116,11 @@ void
 shard_redirect_decision(Query *query)
 {
 	FuncExpr   *call;
-	Oid			own;
 
 	if (query->rtable != NIL || list_length(query->targetList) != 1)
 		return;
 	call = (FuncExpr *) linitial_node(TargetEntry, query->targetList)->expr;
 	if (!IsA(call, FuncExpr) || call->funcresulttype != VOIDOID || call->funcid != deciding_function("decide"))
 		return;
-	/* Version 1.0 of the extension's SQL lacks it. */
-	own = deciding_function("record_decision");
-	if (OidIsValid(own))
-		call->funcid = own;
+	call->funcid = deciding_function("record_decision");
 }

@@ -82,7 +82,7 @@ shard_tell_opening(const char *text)
 
 	/* Before the first query, a pool may still repeat the transaction on a new leader, where it gets another time. */
 	if (!shard_known || !IsTransactionBlock() || !FirstSnapshotSet || memcmp(&now, &told, sizeof(now)) == 0 ||
-		!shard_gateway_tells_session() || shard_is_spread() || shard_is_in_call || !shard_is_clients_text(text) ||
+		!shard_gateway_answers() || shard_is_spread() || shard_is_in_call || !shard_is_clients_text(text) ||
 		!shard_has_entered(MyProcNumber, &begun))
 		return;
 	told = now;

@@ -107,18 +107,6 @@ shard_note_serializable_commit(void)
 		remember_committing_writers(self);
 }
 
-/*
- * The rules must also hold on whichever node leads this shard next.  Version 1.2
- * of the SQL, which has this function, is installed only when all nodes know them.
- */
-bool
-shard_has_serializable_rules(void)
-{
-	return is_shard() &&
-		SearchSysCacheExists3(PROCNAMEARGSNSP, CStringGetDatum("has_read"), PointerGetDatum(buildoidvector(NULL, 0)),
-							  ObjectIdGetDatum(this_shard.schema));
-}
-
 /* PostgreSQL may take no predicate locks for a READ ONLY transaction, and forgets its conflicts early. */
 static bool
 is_tracked(const SERIALIZABLEXACT *sxact)
@@ -299,7 +287,7 @@ shard_check_serializable(bool has_other_parts)
 	if (is_confirmed && !TransactionIdIsValid(xid) && ThereAreNoReadyPortals())
 		return false;
 	is_shared = shard_reads_with_others();
-	is_distributed = (has_other_parts || is_shared) && shard_has_serializable_rules();
+	is_distributed = (has_other_parts || is_shared) && is_shard();
 	if (is_distributed || TransactionIdIsValid(xid))
 		check_conflicts(is_distributed, is_distributed && is_shared);
 	return is_distributed;
@@ -313,7 +301,7 @@ void
 shard_confirm_reads(void)
 {
 	if (!IsolationIsSerializable() || !shard_reads_with_others() ||
-		TransactionIdIsValid(GetTopTransactionIdIfAny()) || !shard_has_serializable_rules())
+		TransactionIdIsValid(GetTopTransactionIdIfAny()) || !is_shard())
 		return;
 	check_conflicts(true, true);
 	/* Otherwise a newer leader might already have overwritten what we have read. */

@@ -70,7 +70,7 @@ own_server(void)
 static bool
 is_ordering(void)
 {
-	return shard_gateway_has_numbers() && shard_has_serializable_rules();
+	return shard_gateway_has_numbers();
 }
 
 /* Reads three numbers, and advances "text" past them. */
@@ -195,7 +195,7 @@ notice_of_commit(uint64 full_xid)
 char *
 shard_describe_commit(TransactionId xid)
 {
-	if (!TransactionIdIsValid(xid) || !shard_has_serializable_rules())
+	if (!TransactionIdIsValid(xid) || !is_shard())
 		return NULL;
 	(void) shard_read_clock();	/* starts the clock of a new leader */
 	return notice_of_commit(U64FromFullTransactionId(FullTransactionIdFromAllowableAt(ReadNextFullTransactionId(), xid)));

@@ -91,7 +91,7 @@ typedef enum SharingMode
 	SHARING_NEVER,				/* not before its first query.  An older gateway takes it for none. */
 } SharingMode;
 
-/* A second number in that notice has these bits.  Some abilities need version 1.2 of the extension's SQL. */
+/* A second number in that notice has these bits. */
 #define CAN_KEEP_SNAPSHOT	1	/* it takes the orders "open" and "keep" after its first query, too */
 #define CHECKS_READS		2	/* it follows the rules of serializable.c */
 #define TAKES_SINCE			4	/* it is REPEATABLE READ on a leader, and takes the order "since" */
@@ -355,7 +355,7 @@ prepared_parts(void)
 		if (prepared->database != MyDatabaseId || !is_branch_name(prepared->gid))
 			continue;
 		part = palloc0_object(Flight);
-		part->stamp = (Stamp) {prepared->xid, prepared->xid, 0, UNKNOWN_STAMP,.kind = FLIGHT_PREPARED,.is_serializable = shard_has_serializable_rules()};
+		part->stamp = (Stamp) {prepared->xid, prepared->xid, 0, UNKNOWN_STAMP,.kind = FLIGHT_PREPARED,.is_serializable = is_shard()};
 		strlcpy(part->gid, prepared->gid, GIDSIZE);
 		parts = lappend(parts, part);
 	}
@@ -662,7 +662,7 @@ share_as_of(int64 stamp, bool keeps)
 	int64		clock;
 	bool		is_in_time;
 
-	if (!IsolationUsesXactSnapshot() || (IsolationIsSerializable() && !shard_has_serializable_rules()))
+	if (!IsolationUsesXactSnapshot() || (IsolationIsSerializable() && !is_shard()))
 		ereport(ERROR,
 				(errcode(ERRCODE_INVALID_TRANSACTION_STATE),
 				 errmsg("only a REPEATABLE READ or SERIALIZABLE transaction can share its snapshot with other shards")));
@@ -836,7 +836,7 @@ abilities_in(SharingMode mode)
 		return RecoveryInProgress() ? CAN_KEEP_SNAPSHOT : CAN_KEEP_SNAPSHOT | TAKES_SINCE;
 	if (mode == SHARING_NEVER && can_borrow_snapshot())
 		return CAN_KEEP_SNAPSHOT;
-	if (mode != SHARING_NEVER || !IsolationIsSerializable() || !shard_has_serializable_rules())
+	if (mode != SHARING_NEVER || !IsolationIsSerializable() || !is_shard())
 		return 0;
 	return shard_snapshot == SHARD_SNAPSHOT_LOCAL || (XactReadOnly && XactDeferrable) ?
 		CHECKS_READS : CHECKS_READS | CAN_KEEP_SNAPSHOT;

@@ -42,7 +42,6 @@ typedef enum Keeping
 	KEEP_IF_THERE,				/* the same, if the statement has been on that shard */
 } Keeping;
 
-/* Outside the prefix "quorate", in which a server of release 0.1 refuses unknown names */
 #define KEEPING_NAME	"quorate_sharding.keeping"
 
 /* What the order "hold" or "copy" has left for the next statement */
@@ -161,7 +160,6 @@ extern bool shard_is_later_commit(TransactionId writer);
 extern void shard_exclude_later_commits(QueryDesc *query, int eflags);
 
 /* serializable.c */
-extern bool shard_has_serializable_rules(void);
 extern void shard_track_reads(void);
 extern void shard_note_early_id(void);
 extern bool shard_check_serializable(bool has_other_parts);

@@ -49,11 +49,11 @@ SHORTENED_BY_ROLLBACK(writes, Write, NULL);
 static uint64 last_copy = 0;
 ENDS_WITH_TRANSACTION(last_copy);
 
-/* Will the gateway fire the triggers that wait?  PEER(0.3): Such a gateway doesn't.  And it needs quorate.far_step(). */
+/* Will the gateway fire the triggers that wait? */
 bool
 shard_can_keep_triggers(void)
 {
-	return IsTransactionBlock() && shard_gateway_has_calls() && shard_all_hide_commands();
+	return IsTransactionBlock() && shard_gateway_has_calls();
 }
 
 WritePart

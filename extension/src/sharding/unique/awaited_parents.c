@@ -90,7 +90,7 @@ typedef struct Found
 	bool		has_own_key;	/* in a row that is committed, or is our own */
 } Found;
 
-/* InvalidOid: the extension's SQL is older than version 1.2. */
+/* InvalidOid until an update has made it */
 static Oid
 records_table(void)
 {

@@ -360,7 +360,7 @@ refuse_unfinished(Oid index)
 	Oid			type = OIDOID;
 	Datum		value = ObjectIdGetDatum(index);
 
-	if (shard_has_probes() && !shard_has_all_keys())
+	if (!shard_has_all_keys())
 		shard_run_own("SELECT quorate.refuse_unfinished($1)", 1, &type, &value, NULL);
 }
 
@@ -447,7 +447,7 @@ shard_is_id_index(Oid oid)
 	if (index == NULL || !index->indisunique || !index->indisvalid || index->indnkeyatts != 1 || index->indkey.values[0] <= 0 ||
 		!heap_attisnull(row, Anum_pg_index_indpred, NULL) || shard_rows_of(index->indrelid).kind != ROWS_SHARDED ||
 		shard_rows_of(index->indrelid).key == index->indkey.values[0] || get_rel_relkind(oid) != RELKIND_INDEX ||
-		get_rel_relispartition(oid) || OidIsValid(get_index_constraint(oid)) || !shard_has_probes())
+		get_rel_relispartition(oid) || OidIsValid(get_index_constraint(oid)))
 		return false;
 	catalog = table_open(DependRelationId, AccessShareLock);
 	ScanKeyInit(&keys[0], Anum_pg_depend_refclassid, BTEqualStrategyNumber, F_OIDEQ, ObjectIdGetDatum(RelationRelationId));

@@ -177,7 +177,6 @@ shard_expect_value(IndexReader *reader, int skipped_write, int64 skipped_row)
 	group = shard_add_to_batch(batch, reader, &no_row);
 	group->skipped_write = skipped_write;
 	group->skipped_row = skipped_row;
-	/* PEER(0.3): Such a gateway answers at once, which tells nothing. */
 	if (shard_probe(batch, PROBE_LAST) == POSTPONED)
 		postpone(batch);
 }

@@ -24,7 +24,7 @@ export type Call = {
   readonly effect: "reads" | "adds" | "writes" | "defines";
   /** Each shard has the whole source of the calling write, and writes its own rows of it in turn. */
   readonly isOfNumberedRow: boolean;
-  /** It may also work on its own shard, as it did in earlier releases. */
+  /** It may also work on its own shard. */
   readonly isOptional: boolean;
   /** On one server no ROLLBACK would undo its effect. */
   readonly mustLast?: true;

@@ -148,7 +148,7 @@ async function copyToAll(
   await (home && takeIdAtHome(transactions.current as Transaction, home));
   await dealer?.prepare(shardSessions[0] as ShardSession);
   const unwaiting = shards.length > 1 ? asPart("\n;") : "";
-  const mark = mayWait && (await marksParts(reply.work, shardSessions)) ? markFor(reply.work) : unwaiting;
+  const mark = mayWait && marksParts(reply.work, shardSessions) ? markFor(reply.work) : unwaiting;
   reply.opens();
   const text = (dealer?.textFor(reply.work.text) ?? reply.work.text) + mark;
   const streams: Stream[] = [];

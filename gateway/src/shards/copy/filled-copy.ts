@@ -21,7 +21,6 @@ import { be, fe } from "@quorate/wire/codec.ts";
 import { literal } from "../../backend/settings.ts";
 import { copyDone, Failure, failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
-import type { ShardSession } from "../connections/shard-session.ts";
 import type { End } from "../execution/context.ts";
 import { hearCopies } from "../execution/reference-notices.ts";
 import { lockReferences } from "../execution/references.ts";
@@ -30,9 +29,8 @@ import { asPart, countOf, totalOf } from "../execution/reply.ts";
 import { homeHasDrawn } from "../execution/rising-ids.ts";
 import { draw, needsAllRows, needsRuns, type Routed, withPositions } from "../execution/spread.ts";
 import { runErrands, runErrandsFor } from "../transactions/errands.ts";
-import { settleFarKeys } from "../transactions/far-keys.ts";
 import { everywhere } from "../transactions/transactions.ts";
-import { letTriggersWait, markerOfRuns, markFor } from "../transactions/waiting-triggers.ts";
+import { markerOfRuns, markFor } from "../transactions/waiting-triggers.ts";
 import { isOutOfPlace } from "./copy.ts";
 import { CopyDealer, dataFailure, earliest, partsFor, tableOf } from "./copy-dealer.ts";
 
@@ -167,18 +165,12 @@ function dataOf(filler: CopyFiller, { rows, fillings }: Batch): Uint8Array {
   return data;
 }
 
-/** Whether the AFTER triggers of the next batch, which has rows for these shards, wait until the COPY ends. */
-async function letWait({ context }: Reply, shards: readonly ShardName[], routed: Routed): Promise<boolean> {
-  const members: ShardSession[] = [];
+/** The AFTER triggers of the next batch, which has rows for these shards, wait until the COPY ends. */
+async function letWait({ context }: Reply, shards: readonly ShardName[], routed: Routed): Promise<true> {
   for (const shard of inOrder(routed.scope.map, [...new Set(shards)])) {
-    members.push(await context.transactions.enter(shard, routed.guards));
+    await context.transactions.enter(shard, routed.guards);
   }
-  const waits = await letTriggersWait(members);
-  // PEER(0.3): This batch's triggers must not overtake those of earlier ones.
-  await (!waits &&
-    context.transactions.current?.reports.farWork.some(({ order }) => order) &&
-    settleFarKeys(context));
-  return waits;
+  return true;
 }
 
 export async function copyFilled(reply: Reply, way: Filled, routed: Routed): Promise<End> {

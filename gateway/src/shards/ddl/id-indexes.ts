@@ -32,7 +32,7 @@ async function changeMap({ context }: Reply, routed: Routed, wantedSql: string, 
 const idOf = (names: readonly (string | undefined)[]): string =>
   `pg_catalog.to_regclass(${literal(names.flatMap((name) => (name ? [quoteName(name)] : [])).join("."))})`;
 
-/** Only a sharded table with an index that lacks its key has this trigger, and none in version 1.0 of the extension. */
+/** Only a sharded table with an index that lacks its key has this trigger. */
 const idIndexesSql = (condition: string): string =>
   `SELECT 1 FROM pg_catalog.pg_index WHERE ${condition} AND indisunique AND indisvalid AND indnkeyatts = 1 AND indpred IS NULL
     AND indexprs IS NULL AND EXISTS (SELECT FROM pg_catalog.pg_trigger

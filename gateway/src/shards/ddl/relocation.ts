@@ -5,7 +5,6 @@
 import { int32Bytes, syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
-import { knowsPoliciesSql } from "../connections/extension-versions.ts";
 import { failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
@@ -27,12 +26,6 @@ type Table = {
 
 const nothing: Buffer = Buffer.alloc(0);
 const progressEveryMs = 5_000;
-
-const tooOld = failure({
-  code: "0A000",
-  message: "cannot move the rows of a table while a shard runs the previous release",
-  hint: 'Finish the upgrade, or use "quorate move".',
-});
 
 /** Returns the values with which the shard answers. */
 async function order(
@@ -111,12 +104,7 @@ export async function relocate(context: Moving): Promise<void> {
   const tables = [...new Map(listed.map((value) => [value.toString("hex"), value])).values()]
     .map((value) => ({ depth: value.readUInt8(0), isReference: value[1] === 1, name: value.subarray(2) }))
     .sort((one, other) => one.depth - other.depth);
-  // Without rows to move, it is a definition that also works while some shards have an earlier version of the SQL.
   const taking = tables.length > 0 ? members : reporting;
-  const abilities = await allOf(taking.map((member) => member.ask(`SELECT ${knowsPoliciesSql}`)));
-  if (abilities.some(([row]) => row?.[0] !== "t")) {
-    throw tooOld;
-  }
   for (const table of tables) {
     await moveTable(context, members, table);
   }

@@ -154,7 +154,6 @@ export async function runById(
     }
     return end;
   } catch (error) {
-    // Before version 1.2 of the SQL, a shard has no shared snapshot on followers, and none in SERIALIZABLE.
     // Whether a row is found must not depend on the guess.
     const isRefused =
       error instanceof Failure && error.code === "0A000" && transactions.current === undefined;

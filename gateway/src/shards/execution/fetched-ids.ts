@@ -5,7 +5,6 @@
 import type { Parameter, Route, ShardName } from "@quorate/sharding";
 import type { Node } from "libpg-query";
 import { literal } from "../../backend/settings.ts";
-import { Failure } from "../connections/messages.ts";
 import { as, callsIn, kindOf, type Parsed, type Planned } from "../routing/statements.ts";
 import type { Context } from "./context.ts";
 
@@ -90,16 +89,9 @@ export class FetchedIds {
     const shards = shardsOfRoute(way);
     for (const [shard, names] of this.#owed) {
       if (shards?.includes(shard) ?? context.names.map.shards.some(({ name }) => name === shard)) {
-        await context.askShard(shard, dropSql(names)).catch(unlessMissing);
+        await context.askShard(shard, dropSql(names));
         this.#owed.delete(shard);
       }
     }
-  }
-}
-
-/** Version 1.0 of the extension lacks the function. */
-function unlessMissing(error: unknown): void {
-  if (!(error instanceof Failure && error.code === "42883")) {
-    throw error;
   }
 }

@@ -25,9 +25,8 @@ import { inOrder } from "../connections/shard-order.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import { as, kindOf, type Planned, planned, writesInWith } from "../routing/statements.ts";
-import { markForLocks } from "../transactions/changed-rows.ts";
 import { allOf, holdForWrite, holdSnapshot, Repeats } from "../transactions/snapshots.ts";
-import { commentFor, letTriggersWait, marksParts, withNumber } from "../transactions/waiting-triggers.ts";
+import { commentFor, marksParts, withNumber } from "../transactions/waiting-triggers.ts";
 import { callAlone, expectsNoRest, isDeadlock, needsBlockOnShards, noteOutcome } from "./alone.ts";
 import type { End } from "./context.ts";
 import { keepingCursorLocks, lateLocksMark } from "./cursor-locks.ts";
@@ -201,7 +200,7 @@ async function readAlone(
   const gatherer = shardSessions[0] as ShardSession;
   const question = { text: work.text, parameters, formats, gatherer: gatherer.shard };
   const [now, repeats] = [nowUs(), new Repeats(shardSessions.length, context)];
-  let merges = true;
+  const merges = true;
   for (let tries = 0; tries < maxTriesAlone; tries++) {
     context.checkCancel();
     const ask = callAlone(context, { ...question, merges }, now, tries);
@@ -220,12 +219,6 @@ async function readAlone(
       }
       if (outcome.kind === "late") {
         gatherer.whole.wasLate();
-        continue;
-      }
-      // PEER(0.3): Its shards stage the rows that later ones leave to the gateway.
-      if (merges && round.mergesOnlyPartly) {
-        merges = false;
-        noteOutcome(plan, context.meter.running, "staged");
         continue;
       }
       noteOutcome(plan, context.meter.running, outcome.kind);
@@ -355,10 +348,9 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
   const shardSessions = await hold(context, shards, { ...guards, ...insertGuards(way, asked.text) });
   const mayBeFetched = effect === "locks" && formats === undefined && writers === undefined;
   const node = queryOf(reply.work.statement.node);
-  const waits = writesInWith(node) && (await letTriggersWait(shardSessions));
-  // PEER(0.3): Such a shard locks a cursor's rows when it is opened. The same releases lack waiting triggers.
-  const locksLate = mayBeFetched && asked.isFetched === true && (await letTriggersWait(shardSessions));
-  const forLocks = locksLate ? lateLocksMark : mayBeFetched ? await markForLocks(shardSessions) : "";
+  const waits = writesInWith(node);
+  const locksLate = mayBeFetched && asked.isFetched === true;
+  const forLocks = locksLate ? lateLocksMark : "";
   const forRuns = waits || writers !== undefined ? await markForRuns(reply, node, shardSessions, routed) : "";
   const comment = commentFor(
     withNumber(reply.work, planned(reply.work.statement, routed.scope).mayMoveSecuredRows),
@@ -366,7 +358,7 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
   const marked = `${asked.text}${forLocks}${forRuns}${waits ? `\n${comment}` : ""}`;
   const gatherer = shardSessions[0] as ShardSession;
   const runners = writers ? shardSessions.filter(({ shard }) => writers.includes(shard)) : [gatherer];
-  const restWaits = waits ? kindOf(node) !== "SelectStmt" : await marksParts(reply.work, runners);
+  const restWaits = waits ? kindOf(node) !== "SelectStmt" : marksParts(reply.work, runners);
   const temporary = (usesTemporary && (await gatherer.ask(temporarySql))[0]?.[0]) || undefined;
   const question: Omit<Question, "text"> = {
     parameters: values?.parameters ?? [],
@@ -390,11 +382,6 @@ async function runEachRound(reply: Reply, way: Gathering, routed: Routed, asked:
       if (mayStayWhole && !round.agrees) {
         await round.end(() => true);
         return await runRounds(reply, way, routed, { ...asked, mayStayWhole: false });
-      }
-      // PEER(0.3): As in `readAlone`.
-      if (merges && round.mergesOnlyPartly) {
-        await round.end(() => true);
-        return await runRounds(reply, way, routed, { ...asked, merges: false });
       }
       // The other shards couldn't take this snapshot when the function asks them later.
       const all = [...new Set([...shards, ...inOrder(routed.scope.map)])];

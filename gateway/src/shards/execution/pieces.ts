@@ -390,12 +390,6 @@ export class Round {
     return this.#streams.every(({ outcome }) => areAlike(outcome, first)) ? first : undefined;
   }
 
-  /** After `outcome`: some shards have left the rest to the gateway, and others have not. */
-  get mergesOnlyPartly(): boolean {
-    const merging = this.#streams.filter(({ outcome }) => outcome !== undefined && outcome.rule !== "");
-    return merging.length > 0 && merging.length < this.#streams.length;
-  }
-
   /** The number of its shards. */
   get size(): number {
     return this.#streams.length;

@@ -10,7 +10,6 @@ import { errorOf, type Gathering, type Route, referenceLockSql, type ShardName }
 import { query } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
-import { knowsPoliciesSql, librarySql } from "../connections/extension-versions.ts";
 import { Failure, failure, tagOf } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
 import type { Hear, ShardSession } from "../connections/shard-session.ts";
@@ -25,7 +24,7 @@ import { hearCopies } from "./reference-notices.ts";
 import type { Reply } from "./reply.ts";
 import type { Routed } from "./spread.ts";
 
-const stateSql = `SELECT quorate.map_version(), ${librarySql}`;
+const stateSql = "SELECT quorate.map_version()";
 const releaseSql = "RELEASE quorate_copies";
 const undoSql = `ROLLBACK TO quorate_copies; ${releaseSql}`;
 
@@ -47,7 +46,6 @@ type Locked = {
   /** Home's is the first. "shared": each has a savepoint. */
   readonly shardSessions: readonly ShardSession[];
   readonly mode: keyof typeof locks;
-  readonly tellChanges: boolean;
 };
 
 type Lead = {
@@ -69,7 +67,6 @@ async function lock(reply: Reply, routed: Routed, wanted: Locked["mode"]): Promi
   reports.copiesBegin(); // a function may write several times in one statement of the client
   const mode = marks.has("only writer") ? "alone" : wanted;
   const shardSessions: ShardSession[] = [];
-  let tellChanges = true;
   await transactions.awaitLeaders(inOrder(map));
   for (const shard of inOrder(map)) {
     const shardSession = await transactions.enter(shard, { ...routed.guards, ...everywhere });
@@ -79,7 +76,6 @@ async function lock(reply: Reply, routed: Routed, wanted: Locked["mode"]): Promi
       state = message[0] === be.dataRow ? readRow(message, 0) : state;
     });
     shardSessions.push(shardSession);
-    tellChanges &&= state[1] !== null;
     if (shard === map.home && Number.parseInt(state[0] ?? "", 10) !== Number.parseInt(map.version, 10)) {
       await (mode === "shared" && tellAll(shardSessions, releaseSql));
       throw new OtherShardsNow();
@@ -87,11 +83,8 @@ async function lock(reply: Reply, routed: Routed, wanted: Locked["mode"]): Promi
   }
   if (mode === "alone") {
     marks.add("only writer");
-  } else if (!tellChanges) {
-    await undo(reply, shardSessions);
-    return lock(reply, routed, "alone");
   }
-  return { shardSessions, mode, tellChanges };
+  return { shardSessions, mode };
 }
 
 async function undo({ context }: Reply, shardSessions: readonly ShardSession[]): Promise<void> {
@@ -140,12 +133,9 @@ type Outcome =
 
 const again: Outcome = { kind: "again" };
 
-/** Returns the text that runs the statement over those rows. A shard whose SQL is older than 1.2 would misplan that. */
+/** Returns the text that runs the statement over those rows. */
 async function stageForLead(reply: Reply, routed: Routed, lead: Lead, gathering: Gathering): Promise<string> {
-  const leader = await reply.context.transactions.enter(lead.from, routed.guards);
-  if ((await leader.ask(`SELECT ${knowsPoliciesSql}`))[0]?.[0] !== "t") {
-    throw lead.refusal;
-  }
+  await reply.context.transactions.enter(lead.from, routed.guards);
   return stageFor(reply, gathering, lead.from, reply.work.text, routed);
 }
 
@@ -282,9 +272,6 @@ export async function writeReferences(
   let last: ShardName | undefined;
   for (let tries = 0; ; tries++) {
     const locked = await lock(reply, routed, tries < max ? "shared" : "alone");
-    if (lead !== undefined && !locked.tellChanges) {
-      throw lead.refusal;
-    }
     const waits = request === undefined && (await marksCopies(reply, locked.shardSessions));
     const attempt = { request, lead, waits, last };
     const outcome = await (locked.mode === "shared"

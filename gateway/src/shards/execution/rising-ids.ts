@@ -5,12 +5,8 @@
  */
 import type { ShardName } from "@quorate/sharding";
 import { literal } from "../../backend/settings.ts";
-import type { ShardSession } from "../connections/shard-session.ts";
 import type { Guards } from "../connections/shard-sessions.ts";
 import type { Context } from "./context.ts";
-
-/** Version 1.0 of the extension lacks the functions. */
-const haveFunctions = new WeakSet<ShardSession>();
 
 /** Whether this function gives true on any of these shards. Home has no blocks. */
 async function callOn(
@@ -23,14 +19,8 @@ async function callOn(
   let found = false;
   for (const shard of shards.filter((each) => each !== shardSessions.home)) {
     const shardSession = await transactions.enter(shard, guards);
-    if (
-      haveFunctions.has(shardSession) ||
-      (await shardSession.ask(`SELECT pg_catalog.to_regproc('quorate.${name}')`))[0]?.[0]
-    ) {
-      haveFunctions.add(shardSession);
-      const [[answer] = []] = await shardSession.ask(`SELECT quorate.${name}(${literal(sequence)})`);
-      found ||= answer === "t";
-    }
+    const [[answer] = []] = await shardSession.ask(`SELECT quorate.${name}(${literal(sequence)})`);
+    found ||= answer === "t";
   }
   return found;
 }

@@ -45,7 +45,7 @@ export async function runOne(
       transaction?.marks.add("notifies");
     }
   }
-  const waits = work.whole !== undefined && instead === undefined && (await marksParts(work, [shardSession]));
+  const waits = work.whole !== undefined && instead === undefined && marksParts(work, [shardSession]);
   const own = waits ? work.text + markFor(work) : exported;
   const text = duties.includes("leave our objects out") ? withoutOurObjects(work.statement.text) : own;
   const run = (): Promise<End> =>

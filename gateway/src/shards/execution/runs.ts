@@ -11,7 +11,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import { messagesIn } from "../connections/waiting.ts";
 import { runErrands, runErrandsFor } from "../transactions/errands.ts";
 import type { KeptRows } from "../transactions/reports.ts";
-import { letTriggersWait, type Marked, markerOfRuns } from "../transactions/waiting-triggers.ts";
+import { type Marked, markerOfRuns } from "../transactions/waiting-triggers.ts";
 import type { End } from "./context.ts";
 import { firstRowAt } from "./merge.ts";
 import { kindAt, piecesCall } from "./pieces.ts";
@@ -30,7 +30,7 @@ export async function markForRuns(
   { scope }: Routed,
 ): Promise<string> {
   const tables = members.length > 1 ? beforeTriggersSql(node, scope) : [];
-  if (tables.length === 0 || !(await letTriggersWait(members))) {
+  if (tables.length === 0) {
     return "";
   }
   const home = await context.transactions.visit(context.shardSessions.home);

@@ -29,13 +29,12 @@ import { holdForWrite } from "../transactions/snapshots.ts";
 import { confirmWithoutWritesSql, countsRows } from "../transactions/transactions.ts";
 import {
   beginWrite,
-  letTriggersWait,
   markerOfRuns,
   markFor,
   marksParts,
   withNumber,
 } from "../transactions/waiting-triggers.ts";
-import type { Context, End } from "./context.ts";
+import type { End } from "./context.ts";
 import type { Instead, Reply } from "./reply.ts";
 import { asPart, totalOf } from "./reply.ts";
 import { finishInRuns, markForRuns } from "./runs.ts";
@@ -56,7 +55,7 @@ export async function runEach(reply: Reply, shards: readonly ShardName[], routed
   const { work } = reply;
   const merges = shards.length > 1 && as(work.statement.node, "MergeStmt") !== undefined;
   const members = await holdForWrite(reply.context, inOrder(scope.map, shards), guards, merges);
-  const isMarked = await marksParts(work, members);
+  const isMarked = marksParts(work, members);
   // The parts of a statement with WITH would see each other.
   const { runsCode, policies, mayMoveSecuredRows } = planned(work.statement, scope);
   const mayAsk = isMarked && work.isPart !== true && (runsCode || policies !== undefined);
@@ -102,28 +101,14 @@ export async function needsRuns(
   }
   const home = await context.transactions.visit(context.shardSessions.home);
   const reasons = (await home.ask(sql)).map(([each]) => Number(each));
-  if (reasons.includes(1) || (reasons.includes(2) && (await allLetTriggersWait(context)))) {
+  if (reasons.includes(1) || reasons.includes(2)) {
     return true;
   }
-  const reason = reasons.find((each) => each !== 2);
+  const [reason] = reasons;
   return (
     reason !== undefined &&
-    (rows < manyRows || (await triggersNeedOrder(home, triggerFunctionsSql(Math.abs(reason))))) &&
-    (reason > 0 || (await allLetTriggersWait(context)))
+    (rows < manyRows || (await triggersNeedOrder(home, triggerFunctionsSql(Math.abs(reason)))))
   );
-}
-
-const mapsThatWait = new WeakSet<object>();
-
-/** PEER(0.3): Such a shard would check a foreign key or fire a trigger after each run. */
-async function allLetTriggersWait({ transactions, names: { map } }: Context): Promise<boolean> {
-  for (const shard of mapsThatWait.has(map) ? [] : map.keyShards) {
-    if (!(await letTriggersWait([await transactions.visit(shard)]))) {
-      return false;
-    }
-  }
-  mapsThatWait.add(map);
-  return true;
 }
 
 async function dealHere(
@@ -223,14 +208,7 @@ export async function withPositions(reply: Reply, routed: Routed): Promise<Guard
 export type RequestFor = (piece: number, mark: (text: string) => string) => Buffer;
 
 /** The rows that several return are held, to give them the order of VALUES. */
-export function runPieces(
-  reply: Reply,
-  deal: Deal,
-  requests: RequestFor | readonly Buffer[],
-  routed: Routed,
-): Promise<End> {
-  // Earlier releases published it with a request for each piece.
-  const requestFor = typeof requests === "function" ? requests : (piece: number) => requests[piece] as Buffer;
+export function runPieces(reply: Reply, deal: Deal, requestFor: RequestFor, routed: Routed): Promise<End> {
   const arrival = deal.inRuns || deal.pieces.length === 1 ? "in order" : "by shard";
   return reply.context.transactions.withRows(arrival, () => runInTurn(reply, deal, requestFor, routed));
 }
@@ -251,7 +229,7 @@ async function runInTurn(reply: Reply, deal: Deal, requestFor: RequestFor, route
     members.push(await reply.context.transactions.enter(shard, guards));
   }
   const nextMark = deal.inRuns ? markerOfRuns(reply.work) : () => markFor(reply.work);
-  const mark = (await marksParts(reply.work, members)) ? (text: string) => text + nextMark() : asPart;
+  const mark = marksParts(reply.work, members) ? (text: string) => text + nextMark() : asPart;
   let rows: Map<number | undefined, number[]> | undefined;
   const rowsOf = (piece: number): number[] => {
     rows ??= Map.groupBy(deal.order.keys(), (row) => deal.order[row]);

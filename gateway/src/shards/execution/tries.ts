@@ -16,10 +16,9 @@ import {
   type Tried,
 } from "@quorate/sharding";
 import { be } from "@quorate/wire/codec.ts";
-import { librarySql } from "../connections/extension-versions.ts";
 import { failure } from "../connections/messages.ts";
 import { inOrder } from "../connections/shard-order.ts";
-import type { Hear, ShardSession } from "../connections/shard-session.ts";
+import type { Hear } from "../connections/shard-session.ts";
 import { likeliestShard } from "../routing/likeliest.ts";
 import type { Planned } from "../routing/statements.ts";
 import { holdSnapshot } from "../transactions/snapshots.ts";
@@ -37,19 +36,6 @@ const keepsMoving = failure({
   message: "could not serialize access: the row of this statement keeps moving between shards",
   hint: "Repeat the transaction.",
 });
-
-/** By the connections to servers. */
-const takeTheOrder = new WeakMap<object, boolean>();
-
-/** PEER(0.3): Its shards fail at an order that they don't know. */
-async function takesOrder(member: ShardSession): Promise<boolean> {
-  const { server = {} } = member.session.branch;
-  const takes =
-    takeTheOrder.get(server) ??
-    !/^(1\.[012])?$/.test((await member.ask(`SELECT ${librarySql}`))[0]?.[0] ?? "");
-  takeTheOrder.set(server, takes);
-  return takes;
-}
 
 /** No row has that id. */
 const namesNull = ({ value }: ById, parameters: readonly Parameter[]): boolean =>
@@ -91,9 +77,6 @@ async function tryOn(
 ): Promise<Try> {
   const { transactions, missed } = reply.context;
   const member = await transactions.enter(shard, routed.guards);
-  if (!(await takesOrder(member))) {
-    return { answer: "unknown" };
-  }
   await member.ask(`SET LOCAL quorate.stamp = 'try ${how}'`);
   missed.tryBegins();
   // In a simple query the description comes after the answer. It must not precede the notices or the error of a later run.

@@ -11,7 +11,7 @@ import type { Context } from "../execution/context.ts";
 import { locksAtHome } from "../execution/lock-holders.ts";
 import { changedRows } from "../transactions/changed-rows.ts";
 import { idSql, joinHome, takeIdAtHome } from "../transactions/home-id.ts";
-import { skipIds } from "../transactions/own-ids.ts";
+import { nextIdAtHome } from "../transactions/own-ids.ts";
 import type { Transaction } from "../transactions/transaction.ts";
 import { type Answerer, inTime, untilPassed } from "./answerer.ts";
 import { backendAtHome } from "./backend.ts";
@@ -128,7 +128,7 @@ const homesSnapshot = async (context: Asking): Promise<string> =>
 
 /** With a number, home first skips ids up to that, and the answer ends with how far it has come. */
 async function snapshotAfter(context: Asking, _: ShardSession, number: string): Promise<string> {
-  const next = number === "" ? undefined : await skipIds(context, BigInt(number));
+  const next = number === "" ? undefined : await nextIdAtHome(context);
   return [await homesSnapshot(context), next ?? []].flat().join(" ");
 }
 

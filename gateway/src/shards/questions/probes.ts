@@ -55,8 +55,7 @@ async function answerOf(
   values: string,
   member: ShardSession | undefined,
 ): Promise<ProbeAnswer> {
-  // PEER(0.3): Such a shard tells its clock only if the question ends with a space.
-  return readProbeAnswer(await callAt(context, shard, member, "probe", `${values} `));
+  return readProbeAnswer(await callAt(context, shard, member, "probe", values));
 }
 
 async function callAt(
@@ -157,8 +156,7 @@ async function verdictFor(
 
 /**
  * See extension/src/sharding/statistics/sizes.c. A member is asked only if the relation is locked there, perhaps by this
- * transaction, or if the transaction has changed the schema, because only its members know a new name. A shard with
- * version 1.0 of the extension can't answer.
+ * transaction, or if the transaction has changed the schema, because only its members know a new name.
  */
 async function sizeFor(
   context: Pick<Context, "transactions" | "names" | "pool" | "probeLine">,
@@ -172,11 +170,7 @@ async function sizeFor(
     return member === undefined || member.isBusy ? size : callAt(context, shard, member, "sizes", question);
   };
   const others = inOrder(context.names.map).filter((shard) => shard !== asker.shard);
-  const asked = others.map((shard) =>
-    sizeAt(shard).catch((error: unknown) =>
-      asFailure(error).code === "42883" ? "0" : Promise.reject(error),
-    ),
-  );
+  const asked = others.map(sizeAt);
   const sizes = await Promise.all(asked).finally(() => Promise.allSettled(asked));
   return sizes.includes("locked") ? "locked" : `size ${sizes.reduce((sum, size) => sum + BigInt(size), 0n)}`;
 }

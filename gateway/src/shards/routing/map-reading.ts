@@ -4,7 +4,6 @@ import { codeOf } from "@quorate/common";
 import { type LoadedMap, mapFromJson } from "@quorate/sharding";
 import { functionCodeSql } from "@quorate/sharding/sql/function-code.ts";
 import { statementsOf } from "../../facts/parser.ts";
-import { knowsChangesSql } from "../connections/extension-versions.ts";
 
 /** Returns the first value of the answer. */
 type Ask = (sql: string) => Promise<string | null | undefined>;
@@ -72,9 +71,6 @@ async function askCode(ask: Ask): Promise<Answer | undefined> {
 
 async function askSource(ask: Ask, before: LoadedMap | undefined): Promise<Source> {
   const { relations: had, known } = (before && sources.get(before)) ?? {};
-  if (had === undefined && (await ask(`SELECT ${knowsChangesSql}`)) !== "t") {
-    return { json: await askJson(ask, "quorate.map()") };
-  }
   const [version = 0, schemaVersion = 0] = (had && before?.version.split(".").map(Number)) ?? [];
   const since = version + schemaVersion;
   const call = known ? `map_changes(${since}, '${known.routinesHash}')` : `map_since(${since})`;

@@ -16,7 +16,6 @@ import {
 import { syncBytes } from "@quorate/wire/build.ts";
 import { be } from "@quorate/wire/codec.ts";
 import { readRow } from "@quorate/wire/data-row.ts";
-import { knowsPoliciesSql } from "../connections/extension-versions.ts";
 import { bind, execute, Failure, parse, typesOf, valuesOf } from "../connections/messages.ts";
 import type { Row, ShardSession } from "../connections/shard-session.ts";
 import type { RoutingContext } from "./context.ts";
@@ -67,7 +66,7 @@ export type PolicyRoute = {
   readonly key: string | undefined;
 };
 
-/** A role's attributes and a shard's release can change without the map. So a "no" is believed only for this long. */
+/** A role's attributes can change without the map. So a "no" is believed only for this long. */
 const believedMs = 5_000;
 const maxKept = 1_000;
 
@@ -77,21 +76,6 @@ const [textOid, oidArrayOid] = [25, 1028];
 const pinsOfPlans = new WeakMap<Planned, Pins>();
 /** By the relations that a statement names: when a shard last said that no policy applies to them, as for their owner. */
 const exempt = new WeakMap<Scope, Map<string, number>>();
-const releases = new WeakMap<Scope["map"], Map<ShardName, { knows: boolean; askedAtMs: number }>>();
-
-/** A shard whose SQL is older than version 1.2 can't answer, and would ignore the comment. */
-async function knowsPolicies(context: Context, { map }: Scope, shard: ShardName): Promise<boolean> {
-  const nowMs = context.pool.host.nowMs();
-  const known = releases.get(map)?.get(shard);
-  if (known !== undefined && nowMs - known.askedAtMs < believedMs) {
-    return known.knows;
-  }
-  const rows = await context.askShard(shard, `SELECT ${knowsPoliciesSql}`).catch(() => undefined);
-  // While a shard has no leader, its statements should wait for one, instead of being refused.
-  const knows = rows === undefined ? known?.knows === true : rows[0]?.[0] === "t";
-  releases.set(map, (releases.get(map) ?? new Map()).set(shard, { knows, askedAtMs: nowMs }));
-  return knows;
-}
 
 async function ask(shardSession: ShardSession, { text, parameters }: Statement): Promise<Answer | undefined> {
   const given = [
@@ -192,7 +176,7 @@ export class PolicyKeys {
     const plan = await plannedSoon(statement, pins.scope);
     const way = await routeOf(statement, pins.scope, plan, values, parameters, hashes);
     const shard = way.kind === "place" ? way.at : way.kind === "any" ? shardToAsk(context, scope) : undefined;
-    if (shard === undefined || !(await knowsPolicies(context, scope, shard))) {
+    if (shard === undefined) {
       return undefined;
     }
     // As without policies, REPEATABLE READ then begins on all shards, so that later statements may use any of them.
@@ -237,8 +221,7 @@ export class PolicyKeys {
     const { scope, plan } = given;
     const { transactions } = context;
     const shard = shardToAsk(context, scope);
-    const answer =
-      (await knowsPolicies(context, scope, shard)) && (await ask(await transactions.visit(shard), given));
+    const answer = await ask(await transactions.visit(shard), given);
     if (!answer) {
       return { hashes: null };
     }

@@ -7,7 +7,7 @@
 import type { Parameter, Route } from "@quorate/sharding";
 import { routingOf } from "@quorate/sharding/built-ins.ts";
 import type { TransactionContext } from "../transactions/context.ts";
-import { type OwnIds, passOwnIds } from "../transactions/own-ids.ts";
+import { hasOwnIds } from "../transactions/own-ids.ts";
 import type { RoutingContext } from "./context.ts";
 import { plannedSoon, routeOf } from "./large.ts";
 import type { Parsed } from "./statements.ts";
@@ -48,7 +48,7 @@ function fetchesBound({ node }: Parsed): boolean {
 
 /** Undefined: the statement keeps the route that it has. */
 export async function routeWithoutHome(
-  context: Pick<TransactionContext, "shardSessions" | "transactions" | "askShard"> & { checkCancel(): void },
+  context: Pick<TransactionContext, "shardSessions" | "transactions" | "askShard">,
   {
     statement,
     binding,
@@ -59,15 +59,13 @@ export async function routeWithoutHome(
 ): Promise<{ readonly plan: Planned; readonly found: Route } | undefined> {
   const { home } = context.shardSessions;
   const judges = callsIn(statement.node).filter(({ name }) => routingOf(name).includes("judges-ids"));
-  const own: OwnIds[] = [];
-  for (const shard of usual.kind === "gather" && judges.length > 0 ? usual.shards : []) {
-    own.push(shard === home ? "none" : await passOwnIds(context, scope.map, shard));
+  const asksForStatus = usual.kind === "gather" && judges.some(({ name }) => name.endsWith("_status"));
+  let judgesOwnIds = false;
+  for (const shard of asksForStatus ? usual.shards.filter((each) => each !== home) : []) {
+    judgesOwnIds ||= await hasOwnIds(context, scope.map, shard);
   }
   // Only the shard of a row can compare its xmin with a snapshot, and knows the status of the ids that it has given.
-  const judgesRows =
-    (/\bxmin\b/i.test(statement.text) && judges.length > 0) ||
-    own.includes("all") ||
-    (own.includes("earlier") && judges.some(({ name }) => name.endsWith("_status")));
+  const judgesRows = (/\bxmin\b/i.test(statement.text) && judges.length > 0) || judgesOwnIds;
   const isBound = fetchesBound(statement);
   if (usual.kind !== "refused" && !judgesRows && !isBound && !(await keepsToOneShard(context))) {
     return undefined;

@@ -16,33 +16,10 @@ async function statesOn(member: ShardSession, first: number, count: number): Pro
   return (await member.ask(`SELECT quorate.changed_rows(${first}, ${count})`, true))[0]?.[0] ?? "";
 }
 
-/** UPGRADE_MARK in extension/src/sharding/executor/pieces.c. */
-const upgradeMark = "\n/* quorate: not all shards number rows */";
-
-/** An earlier version of the extension's SQL lacks the function. */
-const numbersRowsSql = "SELECT pg_catalog.to_regproc('quorate.changed_rows')";
-
-const knownToNumber = new WeakSet<ShardSession>();
-
-async function numbersRows(member: ShardSession): Promise<boolean> {
-  if (!knownToNumber.has(member) && typeof (await member.ask(numbersRowsSql, true))[0]?.[0] === "string") {
-    knownToNumber.add(member);
-  }
-  return knownToNumber.has(member);
-}
-
-/**
- * Returns what must follow the text of a locking query. Each shard is updated by itself, and their pieces would have
- * different columns if only some of them numbered their rows.
- */
-export async function markForLocks(members: readonly ShardSession[]): Promise<string> {
-  return (await allOf(members.map(numbersRows))).includes(false) ? upgradeMark : "";
-}
-
 /** A cursor WITH HOLD reads its remaining rows in the commit, when the other members are prepared and can't answer. */
 export async function noteChangedRows(transaction: Transaction): Promise<void> {
   const states = [...transaction.members.keys()].map(async (member): Promise<[ShardName, string]> => {
-    return [member.shard, (await numbersRows(member)) ? await statesOn(member, 0, allRows) : ""];
+    return [member.shard, await statesOn(member, 0, allRows)];
   });
   beforeCommit.set(transaction, new Map(await allOf(states)));
 }

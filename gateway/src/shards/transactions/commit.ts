@@ -16,7 +16,6 @@ import {
 } from "@quorate/sharding";
 import { query } from "@quorate/wire/build.ts";
 import { be, txIdle } from "@quorate/wire/codec.ts";
-import { knowsChangesSql } from "../connections/extension-versions.ts";
 import { type Failure, failure, tagOf } from "../connections/messages.ts";
 import type { Options } from "../connections/pending.ts";
 import { rollBack } from "../connections/roll-back.ts";
@@ -130,12 +129,12 @@ async function hasHeldCursor(shardSession: ShardSession, names: readonly string[
 }
 
 /** The whole digest costs as much as the schema is large. It decides only if the quick ones aren't equal. */
-async function compareDefinitions(members: readonly ShardSession[], allHaveQuick: boolean): Promise<void> {
+async function compareDefinitions(members: readonly ShardSession[]): Promise<void> {
   const digests = (name: string) =>
     allOf(
       members.map(async (shardSession) => (await shardSession.ask(`SELECT quorate.${name}()`, true))[0]?.[0]),
     );
-  const quick = allHaveQuick ? await digests("quick_digest") : [];
+  const quick = await digests("quick_digest");
   if (typeof quick[0] === "string" && quick.every((digest) => digest === quick[0])) {
     return;
   }
@@ -279,7 +278,6 @@ class DistributedCommit {
   async #askMembers(members: ShardSession[]): Promise<BranchState[]> {
     const { transactions, shardSessions } = this.#context;
     const { marks, spreadGuards } = this.#transaction;
-    const isQuick = marks.has("defines") ? knowsChangesSql : "NULL";
     const states = await allOf(
       members.map(async (shardSession) => {
         const { shard } = shardSession;
@@ -289,13 +287,13 @@ class DistributedCommit {
         await ((this.#map.defers || marks.has("defines") || marks.has("copies") || marks.has("apart")) &&
           this.#fireDeferred(shardSession));
         if (shardSession.wrote && !marks.has("defines")) {
-          return { shard, hasId: true, hasRead: false, isQuick: false };
+          return { shard, hasId: true, hasRead: false };
         }
         const [row = []] = await shardSession.ask(
-          `SELECT pg_catalog.pg_current_xact_${id}(), ${isQuick}, ${shardSession.checksReads ? "quorate.has_read()" : "NULL"}`,
+          `SELECT pg_catalog.pg_current_xact_${id}(), ${shardSession.checksReads ? "quorate.has_read()" : "NULL"}`,
           true,
         );
-        return { shard, hasId: row[0] !== null, hasRead: row[2] === "t", isQuick: row[1] === "t" };
+        return { shard, hasId: row[0] !== null, hasRead: row[1] === "t" };
       }),
     );
     await probePostponed(this.#context);
@@ -306,15 +304,12 @@ class DistributedCommit {
       state.hasId = true;
     }
     if (marks.has("defines")) {
-      await compareDefinitions(
-        members,
-        states.every((each) => each.isQuick),
-      );
+      await compareDefinitions(members);
     }
     const { home } = shardSessions;
     if (marks.has("hands over") && this.#transaction.memberAt(home) === undefined) {
       members.push(await transactions.join(this.#transaction, home, spreadGuards)); // it draws the mark
-      states.push({ shard: home, hasId: false, hasRead: false, isQuick: false });
+      states.push({ shard: home, hasId: false, hasRead: false });
     }
     if (
       (marks.has("defines") || marks.has("truncates") || marks.has("hands over")) &&

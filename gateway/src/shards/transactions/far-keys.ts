@@ -18,7 +18,7 @@ import type { FarWork } from "./reports.ts";
 import type { Transaction } from "./transaction.ts";
 import { everywhere, guardsFor } from "./transactions.ts";
 import { Transitions } from "./transitions.ts";
-import { allRows, type Fire, fireInOrder, letTriggersWait } from "./waiting-triggers.ts";
+import { allRows, type Fire, fireInOrder } from "./waiting-triggers.ts";
 
 type Context = Pick<TransactionContext, "client" | "transactions" | "names" | "shardSessions"> & {
   readonly checkCancel?: () => void;
@@ -271,7 +271,6 @@ export async function canSettleDue(
   ) {
     return false;
   }
-  const members: ShardSession[] = [];
   for (const shard of inOrder(names.map, [
     ...new Set([...places, ...(needsKeys ? names.map.keyShards : [])]),
   ])) {
@@ -279,9 +278,9 @@ export async function canSettleDue(
     if (asker.hasOneSnapshot && (member && transaction.members.get(member)?.snapshot) !== "shared") {
       return false;
     }
-    members.push(member ?? (await transactions.join(transaction, shard)));
+    await (member ?? transactions.join(transaction, shard));
   }
-  return letTriggersWait(members);
+  return true;
 }
 
 /** The transaction's far work is only that which is due. What that causes is left for the end of the statement. */

@@ -19,8 +19,8 @@ export async function markBarrier(
 ): Promise<boolean> {
   const first = members.find(({ shard }) => shard === home);
   const others = members.filter((member) => member !== first);
-  const [[mayHaveFeeds, hasMarks] = []] = (await first?.ask(barrierSql, true)) ?? [];
-  if (first === undefined || mayHaveFeeds !== "t" || hasMarks !== "t") {
+  const [[mayHaveFeeds] = []] = (await first?.ask(barrierSql, true)) ?? [];
+  if (first === undefined || mayHaveFeeds !== "t") {
     return false;
   }
   const states = await allOf(others.map((member) => member.ask(barrierSql, true)));

@@ -28,7 +28,7 @@ const countOf = (values: readonly string[]): number => new Set(values).size;
 
 /** `announced`: the shard of each firing that was announced. */
 export function actAsOne(announced: readonly ShardName[], firings: readonly Firing[]): boolean {
-  // A firing that isn't reported may have done anything. That is so for all firings on a shard of release 0.3.
+  // A firing that isn't reported may have done anything.
   const isComplete = [...Map.groupBy(announced, (shard) => shard)].every(
     ([shard, { length }]) => firings.filter((each) => each.shard === shard).length >= length,
   );

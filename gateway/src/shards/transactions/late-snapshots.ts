@@ -46,7 +46,7 @@ export function checkSnapshotOn(transaction: Transaction, shard: ShardName): voi
 
 /**
  * These members have got their snapshot after the transaction's first query, see
- * extension/src/sharding/transaction/later_commits.c. PEER(0.3): Such a shard shows the later commits.
+ * extension/src/sharding/transaction/later_commits.c.
  */
 export async function excludeLaterCommits(
   transaction: Transaction,

@@ -3,7 +3,7 @@
  * may then begin again on another one, if that shows the same rows in those tables. So it doesn't become a distributed one.
  */
 
-import { Failure, failure } from "../connections/messages.ts";
+import { failure } from "../connections/messages.ts";
 import type { ShardSession } from "../connections/shard-session.ts";
 
 export type ReadCopies = { readonly rowTypes: string; readonly digest: string };
@@ -18,15 +18,9 @@ export const copiesHaveChanged = failure({
 
 /** Undefined: the transaction must stay on this shard. */
 export async function copiesReadOn(shardSession: ShardSession): Promise<ReadCopies | undefined> {
-  const [[rowTypes, digest] = []] = await shardSession
-    .ask("SELECT t, quorate.digest_copies(t) FROM quorate.read_copies() t")
-    .catch((error: unknown) => {
-      // Version 1.0 of the extension lacks these functions.
-      if (error instanceof Failure && error.code === "42883") {
-        return [];
-      }
-      throw error;
-    });
+  const [[rowTypes, digest] = []] = await shardSession.ask(
+    "SELECT t, quorate.digest_copies(t) FROM quorate.read_copies() t",
+  );
   return typeof digest === "string" && /^\{[\d,]*\}$/.test(rowTypes ?? "")
     ? { rowTypes: rowTypes as string, digest }
     : undefined;

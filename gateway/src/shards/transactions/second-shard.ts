@@ -51,7 +51,7 @@ export function toldSpread({ begun }: ShardSession): Spread | undefined {
 }
 
 /**
- * Asks a shard that hasn't told, because no query has ended there yet, or because it is of release 0.3. `begin`: the BEGIN
+ * Asks a shard that hasn't told, because no query has ended there yet. `begin`: the BEGIN
  * that the shard session has yet to run. The request only reads, so a new leader can get it again.
  */
 export async function spreadOf(first: ShardSession, begin?: string): Promise<Spread> {

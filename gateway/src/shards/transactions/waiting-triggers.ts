@@ -9,28 +9,6 @@ import { type FarWork, lastBefore, placeOf } from "./reports.ts";
 import { allOf } from "./snapshots.ts";
 import type { Transaction } from "./transaction.ts";
 
-/** For each connection to a server. */
-const known = new WeakMap<object, boolean>();
-
-async function canWait(member: ShardSession): Promise<boolean> {
-  const { server } = member.session.branch;
-  const found =
-    (server && known.get(server)) ??
-    !/^1\.[012]$/.test((await member.ask("SHOW quorate.sql_version"))[0]?.[0] ?? "1.0");
-  void (server && known.set(server, found));
-  return found;
-}
-
-/** PEER(0.3): Such a shard fires its triggers at once. They would overtake those that wait, so then none may wait. */
-export async function letTriggersWait(members: readonly ShardSession[]): Promise<boolean> {
-  for (const member of members) {
-    if (!(await canWait(member))) {
-      return false;
-    }
-  }
-  return true;
-}
-
 /** `begun`: see `beginWrite`. `numbered`: see `withNumber`. */
 export type Marked = { readonly whole?: number; readonly begun?: number; readonly numbered?: number };
 
@@ -74,9 +52,8 @@ export function markerOfRuns(work: Marked): () => string {
 }
 
 /** Whether the parts of a write on these members may be marked, so that their triggers wait. */
-export async function marksParts(work: Marked, members: readonly ShardSession[]): Promise<boolean> {
-  return (work.whole !== undefined || members.length > 1) && (await letTriggersWait(members));
-}
+export const marksParts = (work: Marked, members: readonly ShardSession[]): boolean =>
+  work.whole !== undefined || members.length > 1;
 
 /**
  * Fires the triggers of a batch up to one of its rows, or all the `rest`. `left`: the first and the last row that have yet

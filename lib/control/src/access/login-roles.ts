@@ -57,7 +57,6 @@ export async function allow(home: Shard, name: string, method: LoginMethod) {
     throw bad(`${name} is one of the cluster's own roles: choose another one, and GRANT it what it needs`);
   }
   const shards = await everyShard(home);
-  // A leader of an earlier release refuses this.
   const [logins] = await Promise.all(shards.map((shard) => askLeader(shard, "logins", {})));
   const facts = await Promise.all(shards.map((shard) => factsOf(shard, name)));
   if (facts.some((each) => each?.isPrivileged)) {

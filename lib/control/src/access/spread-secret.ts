@@ -45,22 +45,6 @@ export async function newestSecrets({ file }: Shard): Promise<SecretStates> {
   return Object.fromEntries(all.toSorted(([, a], [, b]) => a.version - b.version));
 }
 
-/** Only programs that were written for an earlier release call this. It refuses nodes that accept only one value. */
-export async function needCurrentNodes({ file }: Shard): Promise<void> {
-  const check = async (node: ClusterNode): Promise<void> => {
-    const isOld = await manage(grpcAddress(node), "ownRoles", {}, askTimeoutMs).then(
-      ({ needsRestart }) => needsRestart,
-      (error: unknown) =>
-        conditionOf(error) === "unknown_operation" || conditionOf(error) === "first_release",
-    );
-    if (isOld) {
-      const todo = 'run "quorate cluster upgrade" first. Nothing was changed';
-      throw cliErrors.error("refused", `${node.id} of ${file.cluster} runs an earlier release: ${todo}`);
-    }
-  };
-  await Promise.all(file.nodes.map(check));
-}
-
 export class SharedSecret {
   readonly cluster: Deployment;
   readonly #name: Rotatable;

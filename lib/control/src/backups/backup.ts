@@ -7,7 +7,7 @@ import { placeOf } from "@quorate/backup/place.ts";
 import { codeOf, messageOf, QuorateError, sleep } from "@quorate/common";
 import type { BackupType } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { isFirstRelease, manage, type ReplyOf } from "@quorate/proto/management.ts";
+import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { backupsAt } from "../deployment/backups.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
 import { grpcAddress, takeAwakePicture, takeSightings } from "../deployment/observe.ts";
@@ -121,11 +121,7 @@ async function makeBackupWith(
     fromLeader: maker !== leader && from === leader,
   };
   warn(`${maker} makes the backup`);
-  const make = () =>
-    manage(grpcAddress(findNode(cluster, maker)), "backUp", request, workTimeoutMs).catch(
-      (error: unknown) =>
-        (isFirstRelease(error) && backupsAt(cluster).backUpFor?.(maker, request)) || Promise.reject(error),
-    );
+  const make = () => manage(grpcAddress(findNode(cluster, maker)), "backUp", request, workTimeoutMs);
   return runOf(await tell(cluster, "backup", () => whenFree(make, patienceMs)));
 }
 

@@ -9,8 +9,6 @@ import { isForAllShards, type Target } from "./target.ts";
 type Step = string | { readonly what: string };
 type Plan = {
   readonly steps: readonly Step[];
-  /** The stored objects that an upgrade treats differently. */
-  readonly affected?: readonly object[];
   readonly end?: { readonly kind: string; readonly reason: string };
 };
 
@@ -26,10 +24,7 @@ export function mergePlans(plans: readonly (readonly [shard: string, plan: Plan 
   );
   const end =
     ends.find(({ kind }) => kind === "refused") ?? ends.find(({ kind }) => kind !== "done") ?? ends[0];
-  const affected = plans.flatMap(
-    ([shard, plan]) => plan?.affected?.map((each) => ({ shard, ...each })) ?? [],
-  );
-  return { steps, ...(affected.length > 0 && { affected }), ...(end !== undefined && { end }) };
+  return { steps, ...(end !== undefined && { end }) };
 }
 
 /** No shard is changed unless the dry runs of all succeed. `select` may leave shards out. */

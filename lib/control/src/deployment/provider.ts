@@ -7,7 +7,7 @@ import type { CachedBuild } from "@quorate/config/builds.ts";
 import type { Shared } from "@quorate/config/machine-files.ts";
 import type { Point } from "@quorate/config/restore-points.ts";
 import type { Rotatable, SecretState } from "@quorate/config/secret-rotation.ts";
-import type { ReplyOf, RequestOf } from "@quorate/proto/management.ts";
+import type { ReplyOf } from "@quorate/proto/management.ts";
 import type { ShardBackups } from "../shards/point-list.ts";
 import type { ClusterNode, Deployment, Shard } from "./deployment.ts";
 
@@ -139,8 +139,6 @@ export interface Backups extends ShardBackups {
   verify(): Promise<ReplyOf<"verifyBackups">>;
   /** Where the backups are, with their keys. */
   access(): Promise<Pick<Shared, "cluster" | "backup" | "secrets">>;
-  /** Makes a backup in place of this node's sidecar. It is absent if the command can't read the node's data. */
-  backUpFor?(id: string, request: RequestOf<"backUp">): Promise<ReplyOf<"backUp">>;
   keepRequested(point: Point): Promise<void>;
   /** Refuses if a request for the second repository would be answered from the first one. */
   checkSecondRepository?(): Promise<void>;
@@ -152,6 +150,8 @@ export interface Advice {
   readonly addNode: string;
   /** What else the operator must know after a recovery that has given up nodes. */
   readonly afterLostNodes: readonly string[];
+  /** How to get rid of a standalone gateway of an earlier release, when the shards are to be upgraded. */
+  readonly replaceGateway: string;
   /** Why a cluster without gateways can't get shards. */
   readonly withoutGateways: string;
   /** The verb of the `quorate shard` command that continues an unfinished shard. */

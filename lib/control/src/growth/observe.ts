@@ -2,7 +2,6 @@
 import type { GrowthSettings } from "@quorate/config/growth.ts";
 import { runningJob } from "@quorate/config/jobs.ts";
 import { manageOften } from "@quorate/proto/kept-clients.ts";
-import { canGiveWaySql } from "@quorate/sharding/sql/sharding-extension.ts";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, takePicture } from "../deployment/observe.ts";
 import { describeTimeoutMs, joinedShards, openShards } from "../deployment/shard-set.ts";
@@ -71,9 +70,6 @@ async function observeShard(
   for (const { database, ranges } of layouts) {
     await using sessions = new Sessions();
     const client = await sessions.open((await leaderOf(shard))[1], database, bounded);
-    hindrances.push(
-      (await column(client, canGiveWaySql)).length === 0 && `${name} has yet to update its extensions`,
-    );
     isReserved ||= (await column(client, reservedSql)).length > 0;
     const load = maxLoad === null ? { total: 0, keys: [] } : await weighLoad(client, watchMs);
     parts.push({ database, ranges, size: await weighSize(client), load });

@@ -1,5 +1,5 @@
 /** Asks every gateway of a cluster, whether it is a node's own or a standalone one, through home's sidecars. */
-import { conditionOf, messageOf } from "@quorate/common";
+import { messageOf } from "@quorate/common";
 import { RpcError } from "@quorate/proto";
 import { gatewayAnswerMs, type WatchingGateway } from "@quorate/proto/gateway-questions.ts";
 import { manage } from "@quorate/proto/management.ts";
@@ -27,14 +27,8 @@ export type GatewayAnswers = {
   readonly gaps: readonly Gap[];
 };
 
-const earlierRelease = 'it runs an earlier release, which "quorate cluster upgrade" replaces';
-
 /** Why a call to a sidecar has failed. */
 export function reasonOf(error: unknown): string {
-  const condition = conditionOf(error);
-  if (condition === "unknown_operation" || condition === "first_release") {
-    return earlierRelease;
-  }
   return error instanceof RpcError ? `its sidecar doesn't answer: ${error.reason}` : messageOf(error);
 }
 
@@ -47,12 +41,9 @@ export function gatewaysOf(home: Shard, seen: readonly Watching[]): { gateways: 
     return { gateways: [], gaps: [gap("all", `no node of ${home.file.cluster} can ask the gateways`)] };
   }
   const through = new Map<string, string>();
-  const earlier = new Set<string>();
   for (const { node, gateways } of seen) {
-    for (const { name, answers } of gateways) {
-      if (!answers) {
-        earlier.add(name);
-      } else if (!through.has(name) || placeOf(name) === node.id) {
+    for (const { name } of gateways) {
+      if (!through.has(name) || placeOf(name) === node.id) {
         through.set(name, grpcAddress(node));
       }
     }
@@ -62,20 +53,16 @@ export function gatewaysOf(home: Shard, seen: readonly Watching[]): { gateways: 
     const isUnique = places.filter((each) => each === placeOf(name)).length === 1;
     return { name, label: isUnique ? placeOf(name) : name, through: address };
   });
-  // `doctor` works with every release, and a gateway of 0.1 or 0.2 doesn't say whose it is.
   // The twins of a major upgrade run none.
-  const expected = earlier.size > 0 || home.isTwin === true ? [] : home.file.nodes;
+  const expected = home.isTwin === true ? [] : home.file.nodes;
   const missing = expected.filter(({ id, ports }) => ports.pooler !== undefined && !places.includes(id));
   return {
     gateways: gateways.sort((a, b) => a.label.localeCompare(b.label)),
-    gaps: [
-      ...[...earlier].map((name) => gap(name, earlierRelease)),
-      ...missing.map(({ id }) => gap(id, "it isn't running, or has no connection to the sidecars")),
-    ],
+    gaps: missing.map(({ id }) => gap(id, "it isn't running, or has no connection to the sidecars")),
   };
 }
 
-async function watchersOf(home: Shard): Promise<Watching[]> {
+export async function watchersOf(home: Shard): Promise<Watching[]> {
   const asked = home.file.nodes.map((node) =>
     manage(grpcAddress(node), "gateways", {}, listTimeoutMs).then(
       (gateways) => [{ node, gateways }],

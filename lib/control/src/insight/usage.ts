@@ -45,7 +45,7 @@ export async function fetchUsage(home: Shard, periodMs: number): Promise<Cluster
     each.status === "rejected" ? { name: (nodes[at] as ClusterNode).id, error: each.reason } : [],
   );
   const conditions = errors.map(({ error }) => conditionOf(error));
-  if (first.length === 0 && !conditions.includes("unknown_operation")) {
+  if (first.length === 0) {
     const refusal = errors.find(({ error }) => !(error instanceof RpcError));
     throw refusal?.error ?? whyNoneAnswers(home, conditions);
   }

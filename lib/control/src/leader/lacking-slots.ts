@@ -22,7 +22,7 @@ const askMs = 3_000;
 const waitMs = 5_000;
 const againMs = 500;
 
-/** Its status lacks a slot that was made a moment ago, and that of an older release has only failover slots. */
+/** Its status lacks a slot that was made a moment ago. */
 async function slotsOf(leader: NodeStatus): Promise<readonly SlotOfLeader[]> {
   const place = { host: leader.host, ports: { grpc: leader.grpcPort, postgres: leader.pgPort } };
   const asked = await withSocketOf(place, (server) => listSlots(server, askMs)).catch(() => undefined);

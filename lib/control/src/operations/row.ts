@@ -119,10 +119,10 @@ const isJob = ({ job }: Row, cluster: Deployment, input: Record<string, unknown>
   (job === true || job.when?.(cluster, input) !== false);
 
 /**
- * These operations don't ask for the nodes' release. They let a person look at a cluster of any earlier release, back it
- * up and keep it available until it is upgraded, and some of them must not wait for a silent node.
+ * These operations don't ask for the nodes' release, because they must not wait for a silent node: a person uses them
+ * to look at a cluster that is in trouble, or to keep it available.
  */
-export const forEveryRelease: ReadonlySet<string> = new Set([
+export const withoutReleaseCheck: ReadonlySet<string> = new Set([
   "status",
   "logs",
   "events",
@@ -180,7 +180,7 @@ export function performRow(
     const finder = finders[row.scope];
     const cluster = await finder(target);
     refuse(name, row, kindOf(cluster));
-    if (!forEveryRelease.has(name)) {
+    if (!withoutReleaseCheck.has(name)) {
       await (await import("./upgrade-window.ts")).checkUpgradeWindow(
         cluster,
         isForAllShards(cluster, target),

@@ -1,13 +1,10 @@
 /** Refuses operations on a cluster that runs a release which is too old for this one (docs/upgrade.md). */
 import { compareReleases, oldestPeer, waysOfCluster, whyNotBeside } from "@quorate/common/upgrade-window.ts";
-import { isFirstRelease, manage } from "@quorate/proto/management.ts";
 import { releasesOf } from "@quorate/proto/peer-releases.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { grpcAddress } from "../deployment/observe.ts";
 import { listedShards } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
-
-const askTimeoutMs = 3_000;
 
 const peersOf = (shards: readonly Shard[]) =>
   releasesOf(
@@ -19,7 +16,6 @@ const peersOf = (shards: readonly Shard[]) =>
  * them, and only if `shard` still runs the oldest peer. A newer node has asked them when it started.
  */
 export async function checkUpgradeWindow(shard: Shard, isForAllShards: boolean): Promise<void> {
-  const { file } = shard;
   const peers = await peersOf([shard]);
   const isOldest = peers.every(({ release }) => compareReleases(release, oldestPeer.release) === 0);
   if (isForAllShards && peers.length > 0 && isOldest) {
@@ -28,12 +24,7 @@ export async function checkUpgradeWindow(shard: Shard, isForAllShards: boolean):
     peers.push(...(await peersOf(listed.filter((each) => each !== shard))));
   }
   const refusal = whyNotBeside(peers, waysOfCluster);
-  if (refusal === undefined) {
-    return;
+  if (refusal !== undefined) {
+    throw cliErrors.error("refused", refusal);
   }
-  // The first release has the number of 0.1, but no rolling upgrade at all. Its error names the one way that it has.
-  const doubtful = peers.some(({ release }) => release === "0.1.0") ? file.nodes.map(grpcAddress) : [];
-  const asked = await Promise.allSettled(doubtful.map((each) => manage(each, "record", {}, askTimeoutMs)));
-  const errors = asked.flatMap((each) => (each.status === "rejected" ? [each.reason] : []));
-  throw errors.find(isFirstRelease) ?? cliErrors.error("refused", refusal);
 }

@@ -22,17 +22,8 @@ export const rows = {
     requires: [standalone(advice, "`fleet upgrade`"), bySpec],
     job: true,
     async run(cluster, input, target) {
-      const { onEachShard } = await import("../deployment/each-shard.ts");
-      const { upgrade } = await import("../upgrades/upgrade.ts");
-      const { shareFirstObjects } = await import("../shards/first-objects.ts");
-      const result = await planOrDone(
-        input,
-        onEachShard(cluster, target, input, (shard, options) => upgrade(shard, input.binDir, options)),
-      );
-      if (input.dryRun !== true && input.binDir === undefined) {
-        await shareFirstObjects(cluster);
-      }
-      return result;
+      const { upgradeCluster } = await import("../upgrades/together.ts");
+      return planOrDone(input, upgradeCluster(cluster, target, input));
     },
   }),
   "cluster upgrade --major": row({

@@ -252,7 +252,7 @@ function sourceLines(sources: Sources): string[] {
   return rows.length === 0 ? [] : ["", ...formatTable([["SETTING", "VALUE", "NODES", "FROM"], ...rows])];
 }
 
-/** quorate cluster settings. A node of an earlier release tells no sources. */
+/** quorate cluster settings. A node that doesn't answer is left out. */
 export async function listSettings(cluster: Shard, options: { sources?: boolean } = {}) {
   const { settings, nodes } = await withSession(cluster, async (session) => {
     const asked = session.statuses().map((status) =>

@@ -8,7 +8,7 @@ import { readProbeAnswer } from "@quorate/sharding";
 import pg from "pg";
 import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
-import { say, warn } from "../report.ts";
+import { say } from "../report.ts";
 import { leaderOf } from "./points.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 
@@ -87,16 +87,7 @@ async function duplicatesIn(shards: readonly Shard[], database: string): Promise
       continue;
     }
     const own = { shard, client: await sessions.open(server, database, "-c lock_timeout=0") };
-    const canCompare =
-      (await column(own.client, "select where to_regproc('quorate.index_questions') is not null")).length > 0;
-    if (!canCompare) {
-      warn(
-        `${shard} has an earlier release, so its unique indexes are not compared with the other shards. Upgrade it, and run this command again.`,
-      );
-    }
-    for (const index of sides.length > 0 && canCompare
-      ? (await own.client.query<Index>(indexesSql)).rows
-      : []) {
+    for (const index of sides.length > 0 ? (await own.client.query<Index>(indexesSql)).rows : []) {
       say(`comparing ${index.name} of ${shard} with the other shards`);
       const duplicate = await lastingDuplicate(own, sides, index);
       if (duplicate !== undefined) {

@@ -13,7 +13,6 @@ import pg from "pg";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { type Both, program, psql, type Way } from "./copy-accounts.ts";
-import { copyFirstObjects } from "./first-objects.ts";
 import { column } from "./sessions.ts";
 
 /** They stay at home. */
@@ -129,14 +128,9 @@ async function becomeShard(both: Both, shard: string): Promise<void> {
   await both.added.query("begin");
   await nameDerivedKeys(both);
   await orderKeyTriggers(both);
-  const newer = await column(
-    both.home,
-    "select 'far_keys' where to_regclass('quorate.far_keys') is not null",
-  );
-  for (const table of ["shards", "tables", "functions", "schemas", "copied_guards", ...newer]) {
+  for (const table of ["shards", "tables", "functions", "schemas", "copied_guards", "far_keys"]) {
     await copyRows(both, `quorate.${table}`);
   }
-  await copyFirstObjects(both.home, both.added);
   // Home's transaction IDs mean nothing here.
   await both.added.query(
     "update quorate.tables set moved_by = pg_current_xact_id() where moved_by is not null",

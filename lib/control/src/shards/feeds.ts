@@ -7,10 +7,6 @@ import { commitStep } from "../jobs/steps.ts";
 import { say } from "../report.ts";
 import { column, databasesOf, Sessions } from "./sessions.ts";
 
-/** Version 1.0 of the extension has none, and no feed is made while any shard has that. */
-const hasMarks = async (client: pg.Client): Promise<boolean> =>
-  (await column(client, "select 'yes' where to_regproc('quorate.mark') is not null")).length > 0;
-
 /** No feed passes a mark until home's transaction ends. */
 async function drawMark(home: pg.Client): Promise<string> {
   await home.query("select quorate.lock_marks()");
@@ -19,9 +15,6 @@ async function drawMark(home: pg.Client): Promise<string> {
 
 /** `home`: its transaction has added the shard, and is about to commit. `added` is in none. */
 export async function joinFeeds(home: pg.Client, added: pg.Client): Promise<void> {
-  if (!(await hasMarks(home))) {
-    return;
-  }
   const number = await drawMark(home);
   for (const part of await column(home, "select part from quorate.live_feeds where not temporary")) {
     await added.query("select pg_create_logical_replication_slot($1, 'pgoutput', failover => true)", [part]);
@@ -32,9 +25,6 @@ export async function joinFeeds(home: pg.Client, added: pg.Client): Promise<void
 
 /** `home`: its transaction has removed the shard, and is about to commit. `leaving` is in none. */
 export async function leaveFeeds(home: pg.Client, leaving: pg.Client): Promise<void> {
-  if (!(await hasMarks(home)) || !(await hasMarks(leaving))) {
-    return;
-  }
   const number = await drawMark(home);
   await leaving.query("select quorate.mark($1, false)", [number]);
   const [end] = await column(leaving, "select (pg_current_wal_insert_lsn() - '0/0')::text");
@@ -78,8 +68,7 @@ export async function untilFeedsHavePassed(
   for (const database of await databasesOf(home)) {
     await using sessions = new Sessions();
     const client = await sessions.open(home, database);
-    const slotsBehind = async (): Promise<string[]> =>
-      (await hasMarks(client)) ? column(client, behindSql) : [];
+    const slotsBehind = (): Promise<string[]> => column(client, behindSql);
     await waitForSlots(slotsBehind, { database, shard, timeoutMs });
   }
 }

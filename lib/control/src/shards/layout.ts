@@ -99,10 +99,7 @@ export async function checkLoginTriggers(home: LocalServer): Promise<void> {
       if (codeOf(error) === "0A000") {
         throw cliErrors.error("refused", `in the database ${database}, ${error.message}. ${error.hint}`);
       }
-      // Before version 1.2, the extension lacks the function.
-      if (codeOf(error) !== "42883") {
-        throw error;
-      }
+      throw error;
     });
   }
 }

@@ -1,6 +1,6 @@
 /** Measures size and load on each shard's leader. Both are bounded samples: see docs/resharding.md. */
 
-import { codeOf, messageOf } from "@quorate/common";
+import { messageOf } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
 import pg from "pg";
 import type { Shard } from "../deployment/deployment.ts";
@@ -39,12 +39,9 @@ const keysSql = `select datname as database, min(key) as key, sum(weight) as sta
 
 type Watched = KeySample & { readonly database: string };
 
-/** One session sees all databases. Undefined: version 1.0 of the extension can't. */
-const watch = (client: pg.Client, seconds: number): Promise<Watched[] | undefined> =>
-  client.query<Watched>(keysSql, [seconds * 1000]).then(
-    ({ rows }) => rows,
-    (error: unknown) => (codeOf(error) === "42883" ? undefined : Promise.reject(error)),
-  );
+/** One session sees all databases. */
+const watch = async (client: pg.Client, seconds: number): Promise<Watched[]> =>
+  (await client.query<Watched>(keysSql, [seconds * 1000])).rows;
 
 /** A table that is locked costs only the keys' sizes. */
 export async function measure(
@@ -60,7 +57,7 @@ export async function measure(
     const client = await sessions.open(server, database);
     await client.query(`set statement_timeout = '${seconds + 60}s'`);
     watched ??= await watch(client, seconds);
-    const own = watched?.filter((each) => each.database === database);
+    const own = watched.filter((each) => each.database === database);
     const [bytes] = await column(client, "select pg_database_size(current_database())");
     let problem = own === undefined ? "its extensions must be updated to show the load" : null;
     const sizes = await sampleSizes(client).catch((error: unknown) => {

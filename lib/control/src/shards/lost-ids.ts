@@ -40,7 +40,7 @@ async function forgetDraws(shard: Shard): Promise<void> {
       await (await open(database)).query("select quorate.forget_draws()");
       return;
     } catch (error) {
-      // Version 1.0 of the extension lacks it. There each unique index has the key.
+      // That database lacks the extension.
       if (codeOf(error) !== "42883") {
         throw error;
       }

@@ -29,11 +29,9 @@ const sampleOf = (tables: readonly string[], size: number): string[] =>
 
 /** Unlike a reshard, a move describes and checks its tables anew. That takes longer the more foreign keys they have. */
 async function placingMs(home: pg.Client, move: string): Promise<number> {
-  // Version 1.0 of the extension's SQL has no such triggers.
   const { rows } = await home.query<{ id: string }>(
     `select relation::oid::text as id from quorate.held
-     where move = $1 and (places->'old') - 'rows' <> (places->'new') - 'rows'
-       and to_regproc('quorate.wanted_link_triggers') is not null`,
+     where move = $1 and (places->'old') - 'rows' <> (places->'new') - 'rows'`,
     [move],
   );
   const sample = sampleOf(

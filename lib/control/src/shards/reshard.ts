@@ -15,7 +15,6 @@ import { bad, cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
 import { checkNoUpgrade } from "../upgrades/major/clusters.ts";
-import { tellOfUncheckedCode } from "../workflows/code-check.ts";
 import {
   allWorkflows,
   askHome,
@@ -50,26 +49,18 @@ async function isUnderWay(home: Shard, name: string, spec: string): Promise<bool
 /** `despite`: functions that are not to be checked. */
 type Change = Reshard & { readonly despite?: readonly string[] };
 
-/** Version 1.0 of the extension checks only the tables, and names the first obstacle. */
 async function checkObstacles(
   home: Shard,
   database: string,
   ranges: readonly KeyRange[],
   { despite = [] }: Change,
 ): Promise<void> {
-  const has = await askHome(home, database, "select where to_regproc('quorate.check_reshard') is not null");
   const sql = "select quorate.check_reshard(nullif($1, ''), array(select json_array_elements_text($2)))";
-  await (has.length === 0
-    ? askHome(
-        home,
-        database,
-        "select quorate.check_movable(relation) from quorate.tables where kind = 'sharded'",
-      )
-    : askHome(home, database, sql, soleShard(ranges) ?? "", JSON.stringify(despite)));
+  await askHome(home, database, sql, soleShard(ranges) ?? "", JSON.stringify(despite));
 }
 
 /** Says what will happen. Refuses before anything has changed. */
-async function plan(home: Deployment, database: string, change: Change, isDryRun: boolean) {
+async function plan(home: Deployment, database: string, change: Change) {
   await checkNoUpgrade(home);
   const [, leader] = await leaderOf(home);
   const layouts = await layoutsAt(leader);
@@ -101,9 +92,6 @@ async function plan(home: Deployment, database: string, change: Change, isDryRun
   }
   const { ranges } = chosen;
   await checkObstacles(home, database, ranges, change);
-  if (soleShard(ranges) !== soleShard(layout.ranges)) {
-    await tellOfUncheckedCode((sql) => askHome(home, database, sql), database, isDryRun);
-  }
   const rows = [...new Set([...ranges.map(({ shard }) => shard), ...layout.shards])].map((shard) => [
     shard,
     adds.includes(shard) ? "a new shard" : describeRange(layout.ranges, shard),
@@ -137,7 +125,7 @@ export async function reshard(
     if (change.action === "split" && by !== "range") {
       change = { ...change, at: await splitPoints(home, database, change, by) };
     }
-    const planned = await plan(home, database, change, dryRun);
+    const planned = await plan(home, database, change);
     if (dryRun) {
       say("Nothing has been changed.");
       return planned;

@@ -24,7 +24,6 @@ type Table = {
   readonly name: string;
   /** Its key, or the column by which it follows a parent. */
   readonly placing: string;
-  /** Version 1.0 of the extension's SQL has no columns for that. */
   readonly follows: boolean;
   readonly type: KeyType;
   readonly rowSize: string;

@@ -1,6 +1,6 @@
 /** quorate logs [ID]: without an ID the story of the whole cluster, merged by time. */
 
-import { conditionOf, messageOf, momentExamples, parseMoment, readLog, sleep } from "@quorate/common";
+import { messageOf, momentExamples, parseMoment, readLog, sleep } from "@quorate/common";
 import {
   dateLines,
   type FoundLines,
@@ -64,7 +64,6 @@ export function filterOf({ since, until, level }: LogOptions, nowMs: number): Lo
   return { sinceMs, untilMs, level };
 }
 
-/** A node of an earlier release can't search, so only the end of its log is looked at. */
 export async function searchSource(
   { file }: LogSource,
   filter: LogFilter,
@@ -75,20 +74,7 @@ export async function searchSource(
   }
   const { address, of } = file;
   const timeoutMs = Object.values(filter).some(Boolean) ? searchTimeoutMs : askTimeoutMs;
-  try {
-    return await manage(address, "searchLog", { of, ...filter, maxLines }, timeoutMs);
-  } catch (error) {
-    if (conditionOf(error) !== "unknown_operation") {
-      throw error;
-    }
-    const { lines, offset } = await manage(address, "log", { of, offset: null }, askTimeoutMs);
-    const dated = dateLines(lines);
-    const matching = dated.filter((line) => matchesFilter(line, filter));
-    const readBytes = lines.reduce((sum, line) => sum + Buffer.byteLength(line) + 1, 0);
-    const beginsLate = (dated.find(({ timeMs }) => timeMs > 0)?.timeMs ?? 0) > (filter.sinceMs ?? 0);
-    const isCut = matching.length > maxLines || (offset > 1.01 * readBytes && beginsLate);
-    return { lines: matching.slice(-maxLines), offset, isCut };
-  }
+  return manage(address, "searchLog", { of, ...filter, maxLines }, timeoutMs);
 }
 
 export function sourcesOf(cluster: Deployment, id: string | undefined, options: LogOptions): LogSource[] {

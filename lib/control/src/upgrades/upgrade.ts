@@ -1,16 +1,14 @@
 /** quorate cluster upgrade: one node after the other changes to the programs that are installed on its machine. */
 
 import path from "node:path";
-import { messageOf, poll, refreshProgramCopy, runningRelease } from "@quorate/common";
-import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { poll, refreshProgramCopy, runningRelease } from "@quorate/common";
 import { compareReleases, isTooOld, waysOfCluster, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import type { NodeId } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type ClusterNode, type Deployment, programsOf, type Shard } from "../deployment/deployment.ts";
-import { grpcAddress, leaderNode } from "../deployment/observe.ts";
-import { withSocketIn } from "../deployment/superuser.ts";
+import { grpcAddress } from "../deployment/observe.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { decided, isResumed, recall } from "../jobs/steps.ts";
@@ -19,7 +17,6 @@ import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { hasRestarted, leave, restartInTurn, restartNode, startAgain, whole } from "../nodes/rolling.ts";
 import { say } from "../report.ts";
-import { type Affected, type Ask, affectedObjects, describeAffected } from "./new-rules.ts";
 import { prepareMachine } from "./prepare.ts";
 
 const restartTimeoutMs = 120_000;
@@ -35,7 +32,7 @@ export function workTogether(releases: readonly string[]): boolean {
   return areKnown || areNeighbours;
 }
 
-type Step = { readonly node: ClusterNode; readonly before: Description; readonly postgres: string };
+export type Step = { readonly node: ClusterNode; readonly before: Description; readonly postgres: string };
 
 /** Its Postgres can't start, perhaps because of the last upgrade. */
 const isBroken = (session: CohortSession, id: NodeId): boolean =>
@@ -53,7 +50,11 @@ async function needAll(session: CohortSession, nodes: readonly ClusterNode[]): P
 }
 
 /** Everything that can be refused is refused here. */
-async function plan(session: CohortSession, { file }: Shard, binDir: string | undefined): Promise<Step[]> {
+export async function plan(
+  session: CohortSession,
+  { file }: Shard,
+  binDir: string | undefined,
+): Promise<Step[]> {
   const leader = leaderAmong(session.statuses())?.node;
   await needAll(session, file.nodes);
   const peers = session
@@ -86,13 +87,22 @@ async function plan(session: CohortSession, { file }: Shard, binDir: string | un
   return steps;
 }
 
-async function restartSidecar(session: CohortSession, { node, before }: Step): Promise<void> {
+/** Once in a job. The next gateway of a sharded cluster only waits for its turn, so `takesOver` is false there. */
+export async function restartSidecar(
+  session: CohortSession,
+  { file }: Shard,
+  { node, before }: Pick<Step, "node" | "before">,
+  takesOver: boolean,
+): Promise<void> {
   const address = grpcAddress(node);
-  await manage(address, "restartSidecar", { dryRun: false, run: before.run });
+  const run = await decided(`sidecar of ${file.cluster} ${node.id}`, z.string(), () => before.run);
+  await manage(address, "restartSidecar", { dryRun: false, run });
   const isBack = async (): Promise<boolean> => {
-    const now = await manage(address, "describe", {}).catch(() => before);
-    const serves = now.ports.pooler === undefined || now.versions.gateway === now.versions.installed;
-    return now.run !== before.run && serves && session.status(node.id) !== undefined;
+    const now = await manage(address, "describe", {}).catch(() => undefined);
+    if (now === undefined || now.run === run || session.status(node.id) === undefined) {
+      return false;
+    }
+    return !takesOver || now.ports.pooler === undefined || now.versions.gateway === now.versions.installed;
   };
   await poll(isBack, {
     what: `the sidecar and the gateway of ${node.id} to restart`,
@@ -101,11 +111,11 @@ async function restartSidecar(session: CohortSession, { node, before }: Step): P
   });
 }
 
-const aboutUpdates =
-  "When all nodes run the release, the leader updates Quorate's extensions in every database. Going back one release leaves them as they are, and works with them.";
+export const aboutUpdates =
+  "When all nodes run the release, the leader updates Quorate's extensions in every database.";
 
 /** The nodes are upgraded either way, so an update that takes longer is no failure. */
-async function tellOfUpdates(session: CohortSession, { file }: Shard): Promise<void> {
+export async function tellOfUpdates(session: CohortSession, { file }: Shard): Promise<void> {
   let said: Description | undefined;
   const isSettled = async (): Promise<boolean> => {
     const leader = file.nodes.find(({ id }) => id === leaderAmong(session.statuses())?.node);
@@ -128,17 +138,24 @@ const postmasterSchema = z.int().nullable();
 /** Its postmaster when the new programs were in place. Any later one runs them. */
 const postmasterKey = ({ file }: Shard, id: NodeId): string => `postmaster of ${file.cluster} ${id}`;
 
+type Manner = {
+  readonly binDir?: string | undefined;
+  readonly takesOver: boolean;
+  /** Throws if no further node may be taken. */
+  readonly check?: () => Promise<void>;
+};
+
 async function upgradeNode(
   session: CohortSession,
   cluster: Shard,
   step: Step,
-  { binDir, isBroken }: { readonly binDir: string | undefined; readonly isBroken: boolean },
+  { binDir, takesOver }: Manner,
+  isBroken: boolean,
 ): Promise<void> {
   const { id } = step.node;
   const address = grpcAddress(step.node);
   if (binDir === undefined) {
-    const run = await decided(`sidecar of ${cluster.file.cluster} ${id}`, z.string(), () => step.before.run);
-    await restartSidecar(session, { ...step, before: { ...step.before, run } });
+    await restartSidecar(session, cluster, step, takesOver);
   }
   await manage(address, "usePostgres", { binDir, dryRun: false });
   if (!isBroken) {
@@ -159,34 +176,54 @@ async function upgradeNode(
   say(`${id} runs Quorate ${versions.sidecar} and PostgreSQL ${versions.postgres ?? "(no answer yet)"}`);
 }
 
-/** A database that can't be read now doesn't stop the upgrade, but the user must know that nothing was checked. */
-async function tellOfNewRules(cluster: Shard): Promise<Affected[]> {
-  const ask: Ask = async (sql, database) =>
-    withSocketIn(cluster, await leaderNode(cluster), (server) =>
-      localQuery(server, sql, { database, applicationName: "quorate upgrade", options: ownSession }),
-    );
-  const affected = await affectedObjects(ask).catch((error: unknown) => {
-    say(`The stored objects can't be checked against the new rules: ${messageOf(error)}`);
-    return [];
-  });
-  describeAffected(affected).forEach((line) => void say(line));
-  return affected;
+export function upgradeInTurn(
+  session: CohortSession,
+  cluster: Shard,
+  steps: readonly Step[],
+  manner: Manner,
+): Promise<void> {
+  return restartInTurn(
+    session,
+    {},
+    {
+      ids: steps.map(({ node }) => node.id),
+      what: "an upgrade",
+      isFinished: (id) => hasRestarted(session, id, recall(postmasterKey(cluster, id), postmasterSchema)),
+      isBroken: (id) => isBroken(session, id),
+      async admit() {
+        await manner.check?.();
+        await needAll(session, cluster.file.nodes);
+      },
+      async take(id, isBroken) {
+        for (const step of steps.filter(({ node }) => node.id === id)) {
+          await upgradeNode(session, cluster, step, manner, isBroken);
+        }
+      },
+    },
+  );
+}
+
+/** An earlier runner may be restarting a node, which is not broken for that. */
+export async function awaitRestarts(session: CohortSession): Promise<void> {
+  if (isResumed() && !session.statuses().some(({ postgres }) => postgres === "failed")) {
+    await whole(session, "an upgrade was under way").catch(() => undefined);
+  }
+}
+
+export async function prepareOwnMachine(cluster: Deployment, binDir?: string): Promise<void> {
+  refreshProgramCopy();
+  const build = programsOf(cluster).cachedBuild();
+  if (binDir === undefined && build !== undefined) {
+    await prepareMachine(build.major);
+  }
 }
 
 /** With `given`, only PostgreSQL changes: to the one in that directory. */
 export async function upgrade(cluster: Deployment, given: string | undefined, options: ChangeOptions) {
-  refreshProgramCopy();
   const binDir = given === undefined ? undefined : path.resolve(given);
-  const programs = programsOf(cluster);
-  const build = programs.cachedBuild();
-  if (binDir === undefined && build !== undefined) {
-    await prepareMachine(build.major);
-  }
+  await prepareOwnMachine(cluster, binDir);
   return withSession(cluster, async (session) => {
-    if (isResumed() && !session.statuses().some(({ postgres }) => postgres === "failed")) {
-      // An earlier runner may be restarting a node, which is not broken for that.
-      await whole(session, "an upgrade was under way").catch(() => undefined);
-    }
+    await awaitRestarts(session);
     const steps = await plan(session, cluster, binDir);
     const lines = steps.map(({ node, before: { versions }, postgres }) => {
       const own = binDir === undefined ? `Quorate ${versions.sidecar} to ${versions.installed}, ` : "";
@@ -198,30 +235,12 @@ export async function upgrade(cluster: Deployment, given: string | undefined, op
       steps.map(({ node }) => node.id),
     );
     if (options.dryRun === true) {
-      const affected = binDir === undefined ? await tellOfNewRules(cluster) : [];
-      say(aboutUpdates);
-      say("One node after the other; the leader hands over first. Nothing has been changed.");
-      return { steps: lines, ...(affected.length > 0 && { affected }) };
+      return { steps: lines };
     }
     if (binDir !== undefined) {
-      programs.useBinDir(binDir);
+      programsOf(cluster).useBinDir(binDir);
     }
-    await restartInTurn(
-      session,
-      {},
-      {
-        ids: steps.map(({ node }) => node.id),
-        what: "an upgrade",
-        isFinished: (id) => hasRestarted(session, id, recall(postmasterKey(cluster, id), postmasterSchema)),
-        isBroken: (id) => isBroken(session, id),
-        admit: () => needAll(session, cluster.file.nodes),
-        async take(id, isBroken) {
-          for (const step of steps.filter(({ node }) => node.id === id)) {
-            await upgradeNode(session, cluster, step, { binDir, isBroken });
-          }
-        },
-      },
-    );
+    await upgradeInTurn(session, cluster, steps, { binDir, takesOver: true });
     await tellOfUpdates(session, cluster);
   });
 }

@@ -7,7 +7,6 @@ import type { Shard } from "../deployment/deployment.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { say, warn } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
-import { tellOfUncheckedCode } from "./code-check.ts";
 import { askHome, askLeader, beginWorkflow, type StartOptions } from "./records.ts";
 import { orderSequences, tellOfSequences } from "./sequences.ts";
 import { watchUntilFollowing } from "./verbs.ts";
@@ -133,9 +132,6 @@ async function start(
     .filter((each) => (each.new.key ?? each.new.follows) !== undefined)
     .map((each) => ({ schema: each.schema, name: each.name, key: each.new.key }));
   const sequences = movesCode ? await tellOfSequences(cluster, database, sharded, ordered) : [];
-  if (movesCode) {
-    await tellOfUncheckedCode((sql) => askHome(cluster, database, sql), database, dryRun === true);
-  }
   if (dryRun === true) {
     say("all checks have passed, and nothing was changed");
     return { tables };

@@ -1,6 +1,6 @@
 /** The workflows of a cluster, as its leader has them (sql/quorate_workflows/). */
 
-import { asCondition, conditionInOldError, withCondition } from "@quorate/common";
+import { asCondition, withCondition } from "@quorate/common";
 import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { manage } from "@quorate/proto/management.ts";
 import type { Side, WorkflowState } from "@quorate/sharding/workflow.ts";
@@ -82,9 +82,7 @@ export async function askHome<Row>(
       ? cliErrors.error(
           "refused",
           [error.message, error.detail, error.hint].filter(Boolean).join("\n  "),
-          withCondition(
-            asCondition(error.dataType?.replace("quorate:", "")) ?? conditionInOldError(error.message),
-          ),
+          withCondition(asCondition(error.dataType?.replace("quorate:", ""))),
         )
       : error;
   });

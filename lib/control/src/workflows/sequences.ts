@@ -54,9 +54,6 @@ async function checkOrdered(cluster: Shard, database: string, wanted: readonly s
 /** Tries the choice at home, in a transaction that never commits. Returns the sequences' full names. */
 export async function tryOrdered(home: pg.Client, wanted: readonly string[]): Promise<string[]> {
   await home.query("begin");
-  if ((await column(home, "select 'yes' where to_regproc('quorate.set_ordered') is not null")).length === 0) {
-    throw refused('ordered sequences need this release on all shards: run "quorate cluster upgrade" first');
-  }
   const names: string[] = [];
   for (const each of wanted) {
     const sql = `select ${nameSql("$1::regclass")} from quorate.set_ordered($1::regclass, true)`;

@@ -1,6 +1,7 @@
 /** A node in memory that also answers the operations which jobs use. It refuses and repeats as a sidecar does. */
 import { isDeepStrictEqual } from "node:util";
 import { runningRelease } from "@quorate/common";
+import { oldestPeer, sqlVersion } from "@quorate/common/upgrade-window.ts";
 import { bundlesSetting } from "@quorate/config/bundles/list.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { type JobsView, runningJob } from "@quorate/config/jobs.ts";
@@ -62,6 +63,9 @@ export class SimulatedNode extends FakeNode {
 /** A reload changes all other settings of the simulation, except for the list of extensions if it has other preloads. */
 export const restartSetting = "shared_buffers";
 
+/** The programs of the last release. This release's sidecar replaces them when it is asked to use its own. */
+export const earlierBinDir = "/earlier/bin";
+
 /** `changed` is called around each change that a command has asked for. Other operations fail. */
 export function operationsOf(
   node: SimulatedNode,
@@ -103,7 +107,7 @@ export function operationsOf(
         gateway: null,
         orchestrator: null,
         postgres: node.running ? "18.0" : null,
-        sql: "1.2",
+        sql: machine.started.binDir === earlierBinDir ? oldestPeer.sqlVersion : sqlVersion,
       },
       updates: "done",
       decisions: null,
@@ -138,7 +142,7 @@ export function operationsOf(
         return { name, value: value === undefined ? null : String(value), needsRestart: value !== wanted };
       });
     },
-    async usePostgres({ binDir = machine.binDir, dryRun }) {
+    async usePostgres({ binDir = machine.binDir === earlierBinDir ? "/new/bin" : machine.binDir, dryRun }) {
       if (!dryRun) {
         machine.binDir = binDir;
         changed();
@@ -168,7 +172,7 @@ export function operationsOf(
     refreshRecord: async () => shared.record,
     secrets: async () => ({ states: {} }),
     twin: async () => ({ state: null, gateways: [] }),
-    ownRoles: async () => ({ script: "", needsRestart: false }),
+    gateways: async () => [],
     prepareHandOver: async () => ({ transactions: [], sinceCheckpointBytes: 0, checkpointing: false }),
   };
   return handlers as OperationHandlers;

@@ -19,7 +19,7 @@ const lookAgainMs = 250;
 const sayAgainMs = 10_000;
 
 /**
- * Returns null for a sidecar of an older release, or a Postgres without a free connection. The handover then does
+ * Returns null for a sidecar that doesn't answer, or a Postgres without a free connection. The handover then does
  * without these facts.
  */
 export function askLeader(

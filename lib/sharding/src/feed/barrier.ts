@@ -6,13 +6,13 @@ export const ownSlotsPattern = "^quorate_((feed_.*|snapshot)_[0-9a-f]{12}$|[0-9a
 export const isOwnSlot = (name: string): boolean => new RegExp(ownSlotsPattern).test(name);
 
 /**
- * Whether a feed may exist, and whether this shard has marks. The table of feeds won't do, because the transaction's
+ * Whether a feed may exist. The table of feeds won't do, because the transaction's
  * snapshot may be old. A slot that comes later waits for the transaction.
  */
 export const barrierSql =
   "SELECT EXISTS (SELECT FROM pg_catalog.pg_replication_slots s WHERE s.plugin OPERATOR(pg_catalog.=) 'pgoutput' " +
   `AND s.database OPERATOR(pg_catalog.=) pg_catalog.current_database() AND s.slot_name OPERATOR(pg_catalog.!~) '${ownSlotsPattern}') ` +
-  `AS "mayHaveFeeds", pg_catalog.to_regproc('quorate.mark') IS NOT NULL AS "hasMarks"`;
+  `AS "mayHaveFeeds"`;
 
 /** Without a number home draws one. It gives the mark. `steps`: an SQL literal. */
 export const markBarrierSql = (number?: number, steps?: string): string =>

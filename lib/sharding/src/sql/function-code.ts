@@ -13,8 +13,7 @@ const isCatalog = (column: string, ...names: string[]): string =>
  * tables. `fired` has the functions that a write of each table may run, also through partitions and foreign keys.
  * `guarded` has the tables with a policy that calls such a function or reads another table.
  * The answer is null if an operator, a cast or a domain has a function that may depend on its shard, because no text shows
- * where those are called. It is also null before version 1.3 of the extension's SQL: a shard of release 0.3 doesn't always
- * notice that a function has been replaced.
+ * where those are called.
  */
 export const functionCodeSql = `WITH RECURSIVE code AS (
     SELECT p.oid, n.nspname, p.proname, l.lanname, p.prosrc, p.proargnames, p.proargmodes, p.proargtypes, p.proconfig, p.proargdefaults,
@@ -52,6 +51,6 @@ export const functionCodeSql = `WITH RECURSIVE code AS (
       JOIN pg_catalog.pg_namespace n ON n.oid ${eq} r.relnamespace
       JOIN pg_catalog.pg_depend d ON ${isCatalog("d.classid", "pg_policy")} AND d.objid ${eq} p.oid
       WHERE ${isCatalog("d.refclassid", "pg_proc", "pg_class")} AND d.refobjid ${ne} r.oid))
-  WHERE EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname ${eq} 'quorate_sharding' AND extversion ${ne} ALL ('{1.0,1.1,1.2}'))
+  WHERE EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname ${eq} 'quorate_sharding')
   AND NOT EXISTS (SELECT FROM used u WHERE u.provolatile ${ne} 'i' AND (${isCatalog("u.classid", "pg_operator", "pg_cast")}
     OR ${isCatalog("u.classid", "pg_constraint")} AND u.objid ${eq} ANY (SELECT oid FROM pg_catalog.pg_constraint WHERE contypid ${ne} 0)))`;

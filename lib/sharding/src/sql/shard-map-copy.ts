@@ -57,32 +57,6 @@ const nameSql = (table: string, column: string): string =>
 const numberSql = (table: string, column: string): string =>
   `(select attnum from pg_attribute where (attrelid, attname) = (${table}::oid, ${column}))`;
 
-/** The result of a function that version 1.2 has added. A plain call would fail in version 1.1, even if it isn't reached. */
-const exportedSql = (name: string, otherwise: string): string => `case
-  when to_regproc('quorate.${name}') is null then ${otherwise}
-  else convert_from(decode(split_part(query_to_xml(
-    $$select '#' || encode(convert_to(quorate.${name}()::text, 'UTF8'), 'hex') || '#' as value$$,
-    false, true, '')::text, '#', 2), 'hex'), 'UTF8')::jsonb end`;
-
-const isFirstSql = (id: string): string =>
-  `${id} > 'quorate.decisions'::regclass::oid and ${id} < 'quorate.described'::regclass::oid`;
-
-const keyIdSql = (table: string): string =>
-  `(select oid from pg_constraint where conrelid = to_regclass('quorate.${table}') and contype = 'p')`;
-
-/** In the versions 1.0 and 1.1: whether this database was a shard in release 0.1. */
-export const beganAtFirstVersionSql = `coalesce('quorate.decisions'::regclass::oid < to_regclass('quorate.described')::oid
-  and ${keyIdSql("decisions")} < ${keyIdSql("copied_guards")}, true)`;
-
-/** In version 1.1, the order of ids tells what release 0.1 has created: see extension/src/sharding/catalog/first_version.c. */
-const firstObjectsSql = `jsonb_build_object(
-  'shard', ${beganAtFirstVersionSql},
-  'defaults', true,
-  'functions', array(select oid::regprocedure::text from pg_proc
-    where pronamespace <> 'quorate'::regnamespace and ${isFirstSql("oid")}),
-  'triggers', array(select format('%I ON %s', tgname, tgrelid::regclass) from pg_trigger
-    where not tgisinternal and tgtype & 1 = 0 and ${isFirstSql("oid")}))`;
-
 /** One `text`. No decision is carried: whoever still asks for one hears that it is unknown. */
 export const saveMapSql = `select jsonb_build_object(
   'shard', (select to_jsonb(s) from quorate.shard s),
@@ -93,9 +67,8 @@ export const saveMapSql = `select jsonb_build_object(
   'functions', ${rowsSql("select * from quorate.functions f where f.function in (select oid from pg_proc)")},
   'schemas', ${rowsSql("select * from quorate.schemas s where s.schema in (select oid from pg_namespace)")},
   'blocks', ${rowsSql("select * from quorate.blocks where file = pg_relation_filenode(sequence)")},
-  'first_objects', ${exportedSql("export_first_objects", firstObjectsSql)},
-  'awaited_parents', ${exportedSql("export_awaited_parents", "'[]'::jsonb")},
-  'far_keys', ${exportedSql("export_far_keys", "'[]'::jsonb")},
+  'awaited_parents', quorate.export_awaited_parents(),
+  'far_keys', quorate.export_far_keys(),
   'ceiling', (select ceiling from quorate.clock),
   'since_ms', (select greatest(since_ms, (select max(begun_ms) + 1 from quorate.decisions)) from quorate.decisions_kept),
   'lease', pg_sequence_last_value('quorate.oid_leases'),
@@ -137,14 +110,8 @@ begin
   insert into quorate.schemas select * from jsonb_populate_recordset(null::quorate.schemas, saved->'schemas');
   insert into quorate.blocks select b.sequence, pg_relation_filenode(b.sequence), b.low, b.high
   from jsonb_populate_recordset(null::quorate.blocks, saved->'blocks') b;
-  if to_regproc('quorate.import_first_objects') is not null then
-    perform quorate.import_first_objects(saved->'first_objects');
-    perform quorate.import_awaited_parents(saved->'awaited_parents');
-    perform quorate.mark_far(quorate.foreign_keys_named(saved->'far_keys'));
-    -- A map of version 1.1 doesn't say which declarations are false.
-    perform quorate.review_declarations(array(
-      select (f->>'function')::regprocedure::oid from jsonb_array_elements(saved->'functions') f where not f ? 'compared_id'));
-  end if;
+  perform quorate.import_awaited_parents(saved->'awaited_parents');
+  perform quorate.mark_far(quorate.foreign_keys_named(saved->'far_keys'));
   perform setval('quorate.oid_leases', (saved->>'lease')::bigint);
   delete from quorate.clock;
   perform quorate.become_added_shard(own.name, jsonb_populate_record(null::quorate.shard, saved->'shard'));

@@ -61,9 +61,6 @@ end $$`;
 /** Options of a superuser's login, see extension/src/sharding/ddl/twin.c. */
 export const asPlainOption = "-c quorate_sharding.as_plain=on -c quorate_sharding.one_shard=on";
 
-/** Returns a row if automatic resharding can give way to schema changes, which needs version 1.2. */
-export const canGiveWaySql = "select where to_regclass('quorate.ended_moves') is not null";
-
 /**
  * Until this transaction ends, a client's schema change terminates the session instead of waiting for it
  * (extension/src/workflows/give_way.c). It fails if one is under way.

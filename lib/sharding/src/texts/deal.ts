@@ -112,7 +112,7 @@ export function dealRows(
 
 /**
  * `returned`: the rows of RETURNING, for each piece. `numbers`: which of the piece's rows those are, from 1, if it has
- * skipped some (ON CONFLICT, a trigger). PEER(0.3): Such a shard doesn't say that, so its rows take its first places.
+ * skipped some (ON CONFLICT, a trigger).
  */
 export function inOrderOfValues<Returned>(
   { order }: Deal,

@@ -58,11 +58,6 @@ const describeSql = `
   from unnest($1::text[], $2::text[], $3::text[]) with ordinality n (name, shadow, "placing", place)
   join pg_class c on c.oid = n.name::regclass, pg_relation_size(c.oid) heap order by n.place`;
 
-/** Before version 1.2, the extension can only exchange files. */
-export async function canCarry(session: pg.Client): Promise<boolean> {
-  return (await session.query("select where to_regproc('quorate.carry_rows') is not null")).rowCount === 1;
-}
-
 /** `sessions`: one for each of the move's shards, in their order. */
 export async function partsOf(sessions: readonly pg.Client[], move: PlannedMove): Promise<Part[]> {
   const ofShards = move.shards.map(async (shard, at) => {

@@ -7,7 +7,7 @@ import { connect, type Server, scoped } from "../server.ts";
 import type { Difference } from "../stream/compare.ts";
 import { Carrier, findLeftBehind } from "./carry.ts";
 import { allowedMs, carryingMs, chooseCarried, plannedMs } from "./carry-choice.ts";
-import { canCarry, estimateWeights, measureWeights } from "./carry-facts.ts";
+import { estimateWeights, measureWeights } from "./carry-facts.ts";
 import { carriedTables, changesRanges, keepsFiles, type PlannedMove, shadowOf } from "./move.ts";
 import { turnOver } from "./switch.ts";
 
@@ -48,9 +48,7 @@ export class Carrying {
     const carried = await this.#onAll(move, turn, async (sessions) => {
       // The caller keeps definitions waiting, and no server would see a deadlock with one of them.
       await Promise.all(sessions.map((session) => session.query("set lock_timeout = '200ms'")));
-      return (await Promise.all(sessions.map(canCarry))).includes(false)
-        ? []
-        : chooseCarried(await estimateWeights(sessions, all), plannedMs(defaultMaxPauseMs));
+      return chooseCarried(await estimateWeights(sessions, all), plannedMs(defaultMaxPauseMs));
     });
     return carried.length === 0 ? move : { ...move, carried };
   }

@@ -5,7 +5,6 @@
  */
 
 import type { ShardName } from "@quorate/sharding/map.ts";
-import { canGiveWaySql } from "@quorate/sharding/sql/sharding-extension.ts";
 import type { Serving } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { materializerErrors } from "../error-codes.ts";
@@ -19,9 +18,7 @@ export const gaveWay = (): Error => materializerErrors.error("move_refused", gav
 
 export async function endedMove(session: pg.Client, id: string): Promise<EndedMove | undefined> {
   const sql = "select id, shards, side, since::float8 from quorate.ended_moves where id = $1";
-  return (await session.query(canGiveWaySql)).rowCount === 0
-    ? undefined
-    : (await session.query<EndedMove>(sql, [id])).rows[0];
+  return (await session.query<EndedMove>(sql, [id])).rows[0];
 }
 
 /** While one of these is true, a schema change is refused, because it would delete the side that doesn't serve. */

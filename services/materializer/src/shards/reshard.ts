@@ -46,13 +46,10 @@ export function reshardMover(spec: unknown, surroundings: Surroundings): Mover {
     if ("problem" in chosen) {
       throw materializerErrors.error("move_refused", `${chosen.problem}. Cancel this workflow first.`);
     }
-    // Version 1.0 of the extension lacks it, and refuses the first table that can't move later.
-    if ((await home.query("select where to_regproc('quorate.check_reshard') is not null")).rowCount === 1) {
-      await home.query("select quorate.check_reshard($1, $2)", [
-        soleShard(chosen.ranges),
-        change.despite ?? [],
-      ]);
-    }
+    await home.query("select quorate.check_reshard($1, $2)", [
+      soleShard(chosen.ranges),
+      change.despite ?? [],
+    ]);
     const tables = (await tablesOf(home))
       .filter(({ place }) => place.kind === "sharded")
       .map(({ place, ...table }) => ({ ...table, old: place, new: place }));

@@ -5,7 +5,6 @@ import { giveWaySql } from "@quorate/sharding/sql/sharding-extension.ts";
 import type { Side } from "@quorate/sharding/workflow.ts";
 import type pg from "pg";
 import { type Builder, whileBuilding } from "../building.ts";
-import { materializerErrors } from "../error-codes.ts";
 import { revocationsSql } from "../grants.ts";
 import type { Turn } from "../mover.ts";
 import { useOwnSettings } from "../own-settings.ts";
@@ -17,7 +16,6 @@ import {
   keepsFiles,
   lanesOf,
   ledgerOf,
-  type MovedTable,
   type PlannedMove,
   publicationOf,
   shadowOf,
@@ -32,61 +30,6 @@ export const beginSql =
   "begin; select from quorate.shard for update; set local lock_timeout = '200ms'; set local deadlock_timeout = '10ms'";
 
 const define = (session: pg.Client, sql: string) => session.query("select quorate.unguarded($1)", [sql]);
-
-/** Home has planned the move. A shard with version 1.0 of the extension would compare only its own rows. */
-async function checkUniqueIndexes(session: pg.Client, table: MovedTable, shard: ShardName): Promise<void> {
-  const { rows } = await session.query<{ index: string }>(
-    `select i.indexrelid::regclass as index from pg_index i
-     where to_regproc('quorate.update_probes') is null and i.indrelid = $1::regclass and i.indisunique and not exists (
-       select from pg_attribute a
-       where a.attrelid = i.indrelid and a.attname = $2 and a.attnum = any (i.indkey[0:i.indnkeyatts - 1]))`,
-    [sqlName(table), "key" in table.new ? table.new.key : null],
-  );
-  if (table.new.kind === "sharded" && rows[0] !== undefined) {
-    throw materializerErrors.error(
-      "move_refused",
-      `shard ${shard} can't keep ${rows[0].index} unique over all shards. Cancel this workflow, and upgrade that shard first.`,
-    );
-  }
-}
-
-/** Version 1.0 of the extension has no place for such a table. */
-async function checkFollowing(session: pg.Client, table: MovedTable, shard: ShardName): Promise<void> {
-  const sql = "select where to_regproc('quorate.key_path') is null";
-  if ("follows" in table.new && (await session.query(sql)).rowCount === 1) {
-    throw materializerErrors.error(
-      "move_refused",
-      `shard ${shard} can't let ${sqlName(table)} follow its parent. Cancel this workflow, and upgrade that shard first.`,
-    );
-  }
-}
-
-/** Before version 1.2 of the extension, the switch would leave these foreign keys near on that shard. */
-async function checkKnowsFarKeys(
-  session: pg.Client,
-  { tables }: PlannedMove,
-  shard: ShardName,
-): Promise<void> {
-  const sql = "select where to_regclass('quorate.far_keys') is null";
-  if (tables.some((table) => "far" in table) && (await session.query(sql)).rowCount === 1) {
-    throw materializerErrors.error(
-      "move_refused",
-      `shard ${shard} knows no far foreign keys. Cancel this workflow, and upgrade that shard first.`,
-    );
-  }
-}
-
-/** Version 1.0 of the extension gives a shard only one range. */
-async function checkRanges(session: pg.Client, { ranges }: PlannedMove, shard: ShardName): Promise<void> {
-  const hasSeveral = new Set(ranges.new.map((each) => each.shard)).size < ranges.new.length;
-  const sql = "select from quorate.shard s where not to_jsonb(s) ? 'more'";
-  if (hasSeveral && (await session.query(sql)).rowCount === 1) {
-    throw materializerErrors.error(
-      "move_refused",
-      `shard ${shard} knows no isolated keys. Cancel this workflow, and upgrade that shard first.`,
-    );
-  }
-}
 
 /** In a transaction of `beginSql`. It does nothing if that has been done. */
 export async function makeShadows(
@@ -106,8 +49,6 @@ export async function makeShadows(
   }
   // Each definition updates this row. So one with an older snapshot fails, whose checks wouldn't see the move.
   await session.query("update quorate.shard set version = version");
-  await checkRanges(session, move, shard);
-  await checkKnowsFarKeys(session, move, shard);
   // A carried table may have to be copied whole later.
   const whole = { ...move, carried: [] };
   const sourcesOf = (from: Side) =>
@@ -115,8 +56,6 @@ export async function makeShadows(
   const sources = { old: sourcesOf("old"), new: sourcesOf("new") };
   for (const table of move.tables) {
     const name = sqlName(table);
-    await checkFollowing(session, table, shard);
-    await checkUniqueIndexes(session, table, shard);
     const places = sides.map((side) => [side, { ...table[side], rows: checkOf(move, table, side, shard) }]);
     await session.query("select quorate.hold_table($1, $2, $3, $4, $5, $6)", [
       id,
@@ -152,14 +91,10 @@ export async function describeAgain(home: pg.Client): Promise<void> {
 }
 
 /**
- * The tables whose triggers or replica identity a move changes, see sql/quorate_sharding/37-links.sql. Version 1.0 of the
- * extension has no such tables.
+ * The tables whose triggers or replica identity a move changes, see sql/quorate_sharding/37-links.sql.
  */
 export async function tablesAround(session: pg.Client, id: string): Promise<number[]> {
-  const known = await session.query("select from to_regproc('quorate.tables_around') f where f is not null");
-  return known.rowCount === 0
-    ? []
-    : (await session.query("select quorate.tables_around($1) as ids", [id])).rows[0].ids;
+  return (await session.query("select quorate.tables_around($1) as ids", [id])).rows[0].ids;
 }
 
 /** To build one of these would write so much WAL that this shard might give up a stream's slot. */

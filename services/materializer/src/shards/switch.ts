@@ -76,11 +76,7 @@ async function switchOn(session: pg.Client, move: PlannedMove, to: Side): Promis
 /** A change feed gives all changes from before the switch first, on whichever shard they were. The mark must name the new places. */
 async function markBarrier(all: readonly pg.Client[]): Promise<void> {
   const [home, ...others] = all as [pg.Client, ...pg.Client[]];
-  const stateOf = async (session: pg.Client) => (await session.query(barrierSql)).rows[0];
-  if (
-    (await stateOf(home)).mayHaveFeeds &&
-    (await Promise.all(all.map(stateOf))).every(({ hasMarks }) => hasMarks)
-  ) {
+  if ((await home.query(barrierSql)).rows[0].mayHaveFeeds) {
     await Promise.all(all.map((session) => session.query("set local lock_timeout = '1s'")));
     const { number } = (await home.query(markBarrierSql())).rows[0].mark;
     await Promise.all(others.map((session) => session.query(markBarrierSql(number))));

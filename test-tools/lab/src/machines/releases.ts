@@ -1,9 +1,8 @@
-/** Earlier releases, taken from git's history and built into the cache with their own dependencies, patches and SQL. */
+/** The last release, taken from git's history and built into the cache with its own dependencies, patches and SQL. */
 import { existsSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
-import { messageOf, run } from "@quorate/common";
+import { run } from "@quorate/common";
 import { cacheRoot, makeCacheDirectory, withLock } from "@quorate/config/programs/cache.ts";
-import { Command } from "commander";
 import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { hostLimits } from "../../../../scripts/lib/host-limits.ts";
 import { repoRoot } from "../../../../scripts/lib/repo.ts";
@@ -18,37 +17,13 @@ export type Release = {
   readonly launcher: string;
 };
 
-const launcher = "orchestrator/cli/bin/quorate.js";
-
-/** It has only local clusters, and only PostgreSQL 18. */
-export const firstRelease: Release = {
-  commit: "ea0cdf8",
-  version: "0.1.0",
-  sqlVersion: "1.0",
-  launcher: "orchestrator/bin/quorate.js",
-};
-/** The first with machines and shards. It can't give shards to a running cluster, or recover a lost majority. */
-export const release01: Release = { commit: "c1ecebb3", version: "0.1.0", sqlVersion: "1.0", launcher };
-export const release02: Release = { commit: "0d60c136", version: "0.2.0", sqlVersion: "1.1", launcher };
-export const release03: Release = {
-  commit: "879591d1",
-  version: "0.3.0",
-  sqlVersion: "1.2",
+/** The only one that runs beside this tree, and the only one that tests build. */
+export const lastRelease: Release = {
+  commit: "758d5f43",
+  version: "0.4.0",
+  sqlVersion: "1.3",
   launcher: "cli/bin/quorate.js",
 };
-/** The only one that runs beside this tree, and the only one that the gate builds. */
-export const lastRelease: Release = { ...release03, commit: "758d5f43", version: "0.4.0", sqlVersion: "1.3" };
-/** The oldest comes first. */
-export const releases: readonly Release[] = [firstRelease, release01, release02, release03];
-
-/** Of two releases with the same version, it returns the later one. */
-export function releaseOf(version: string): Release {
-  const release = releases.findLast((each) => each.version === version);
-  if (release === undefined) {
-    throw new RangeError(`no release has the version ${version}`);
-  }
-  return release;
-}
 
 export type BuiltRelease = Release & {
   /** Its files, with node_modules. */
@@ -100,7 +75,7 @@ export async function ensureSources({ commit }: Release): Promise<string> {
   return root;
 }
 
-/** Since 0.2, the package "node" is only for development, and an installation has the one of its architecture. */
+/** The package "node" is only for development, and an installation has the one of its architecture. */
 function nodeOf(root: string): string {
   const program = (name: string): string => path.join(root, "node_modules", name, "bin/node");
   return existsSync(program("node")) ? program("node") : program(`node-${process.platform}-${process.arch}`);
@@ -116,31 +91,14 @@ export async function ensureRelease(release: Release): Promise<BuiltRelease> {
   await ensurePostgres({ flavour: "patched" });
   const { stdout } = await run(node, ["scripts/build-postgres.ts"], {
     cwd: root,
-    env: { QUORATE_POSTGRES_VERSION: release === firstRelease ? undefined : major, CFLAGS: quickOptions },
+    env: { QUORATE_POSTGRES_VERSION: major, CFLAGS: quickOptions },
     timeoutMs: buildTimeoutMs,
   });
-  if (release !== firstRelease) {
-    const addon = 'require("./gateway/src/transport/native-build.ts").buildNative()';
-    await run(node, ["--input-type=commonjs", "--eval", addon], { cwd: root, timeoutMs: buildTimeoutMs });
-  }
+  const addon = 'require("./gateway/src/transport/native-build.ts").buildNative()';
+  await run(node, ["--input-type=commonjs", "--eval", addon], { cwd: root, timeoutMs: buildTimeoutMs });
   return { ...release, root, node, bin: path.join(stdout.trim(), "bin") };
 }
 
-async function main(): Promise<void> {
-  const command = new Command("releases")
-    .description("build earlier releases from git's history into the cache, for the tests of upgrades")
-    .option("--all", "also those before the last release, which only the long tests use")
-    .option("--release <version>", "only this one", lastRelease.version)
-    .parse();
-  const options = command.opts<{ all?: boolean; release: string }>();
-  for (const release of options.all === true ? releases : [releaseOf(options.release)]) {
-    console.log((await whyNoRelease(release)) ?? (await ensureRelease(release)).root);
-  }
-}
-
 if (import.meta.main) {
-  await main().catch((error: unknown) => {
-    console.error(`releases: ${messageOf(error)}`);
-    process.exitCode = 1;
-  });
+  console.log((await whyNoRelease(lastRelease)) ?? (await ensureRelease(lastRelease)).root);
 }

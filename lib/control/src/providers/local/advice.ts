@@ -3,6 +3,7 @@ import type { Advice } from "../../deployment/provider.ts";
 
 export const localAdvice: Advice = {
   addNode: '"quorate node add"',
+  replaceGateway: 'run "quorate down" and then "quorate up"',
   afterLostNodes: [],
   withoutGateways: "shards need a gateway, but this cluster was made without one",
   addShardVerb: () => "add",

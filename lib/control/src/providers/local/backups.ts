@@ -2,7 +2,7 @@
 import { existsSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { listBackups } from "@quorate/backup/archive-histories.ts";
-import { type BackupWork, runBackup, runVerify } from "@quorate/backup/backup-work.ts";
+import { type BackupWork, runVerify } from "@quorate/backup/backup-work.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
 import { checkFormat, formats, parseCheckedJson, poll, stamped, takePidFile } from "@quorate/common";
 import { remoteRepository } from "@quorate/config/backup-config.ts";
@@ -12,11 +12,10 @@ import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { portableBackup } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type Point, pointSchema } from "@quorate/config/restore-points.ts";
-import type { RequestOf } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type BackupSource, withRepository } from "../../backups/backup-source.ts";
 import { chosenIn } from "../../backups/chosen-repository.ts";
-import { findNode, type LocalShard } from "../../deployment/deployment.ts";
+import type { LocalShard } from "../../deployment/deployment.ts";
 import type { Backups } from "../../deployment/provider.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { archiveReaches, maxRequested } from "../../shards/point-list.ts";
@@ -130,16 +129,6 @@ async function keepRequested(home: LocalShard, point: Point): Promise<void> {
   }
 }
 
-function backUpFor(
-  shard: LocalShard,
-  id: string,
-  { type, other, from = id, fromLeader = false }: RequestOf<"backUp">,
-) {
-  const wanted = { type, from, fromLeader, reason: `requested by an operator, taken from ${from}` };
-  const onlyMaker = { ...shard, file: { ...shard.file, nodes: [findNode(shard, id)] } };
-  return withBackupSource(onlyMaker, (source) => runBackup(workOf(source), wanted, other ?? "self"));
-}
-
 const listOf = (shard: LocalShard) => withBackupSource(shard, ({ pgbackrest }) => listBackups(pgbackrest));
 
 export const localBackups = (shard: LocalShard): Backups => ({
@@ -149,7 +138,6 @@ export const localBackups = (shard: LocalShard): Backups => ({
     const { cluster, backup } = backupConfigOf(shard);
     return { cluster, ...portableBackup(backup) };
   },
-  backUpFor: (id, request) => backUpFor(shard, id, request),
   requested: async () => requestedOf(shard),
   keepRequested: (point) => keepRequested(shard, point),
   points: (query) => withBackupSource(shard, (source) => findPoints(source, query)),

@@ -59,7 +59,6 @@ export const backupsOnNodes = (shard: Shard): Backups => ({
       { ...query, ...choiceInRequest() },
       findTimeoutMs,
     ).catch((error: unknown) => (codeOf(error) === "rpc_protocol" ? [] : Promise.reject(error))),
-  // A node of an earlier release would answer for its only repository.
   async checkSecondRepository() {
     if ((await takePicture(shard)).backup?.second === undefined) {
       throw noSecondRepository(shard.file.cluster);

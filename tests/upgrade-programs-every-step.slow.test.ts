@@ -1,5 +1,0 @@
-// needs: postgres, earlier-releases
-// timeout: 60 minutes
-/** The same test with all its steps. */
-process.env["QUORATE_EVERY_STEP"] ??= "1";
-await import("./upgrade-programs.test.ts");
