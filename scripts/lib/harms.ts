@@ -55,6 +55,7 @@ export const harms: Readonly<Record<string, readonly string[]>> = {
   "a prepared transaction keeps a backup from being restored": ["lib/backup/test/replay-prepared.test.ts"],
   "a restore after a recovery follows the wrong history": ["lib/backup/test/histories.test.ts"],
   "an upgrade of Quorate loses data": [
+    ...[1, 2, 3, 4, 5].map((format) => `tests/stored/format-${format}.test.ts`),
     "tests/upgrade.test.ts",
     "tests/upgrade-shards.test.ts",
     ...raw("updates"),

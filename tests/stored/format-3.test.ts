@@ -1,0 +1,5 @@
+// needs: postgres
+/** What release 0.2 has stored opens with the same rows, and takes writes. */
+import { testFormat } from "./open.ts";
+
+testFormat(3);
