@@ -39,7 +39,6 @@ import { type SidecarHandlers, serverCredentials, startSidecarServer } from "@qu
 import { nodesKnownTo, releasesOf, whyNotBesideHosts } from "@quorate/proto/peer-releases.ts";
 import { type Test, test } from "tap";
 import { repoRoot } from "../scripts/lib/repo.ts";
-import { fixturesOf } from "./interfaces/stored.ts";
 
 const refusal = (names: string): RegExp =>
   new RegExp(
@@ -124,7 +123,7 @@ test("a node that hangs or is stopped is left out, and one that is slow is waite
 test("a node finds its peers in the record and in the ruleset that an earlier release has stored", async (t) => {
   for (const lost of ["state/record.json", "data/quorate/ruleset"]) {
     const node = path.join(directory(t), "n1");
-    cpSync(path.join(fixturesOf("0d60c136"), "nodes/n1"), node, { recursive: true });
+    cpSync(path.join(import.meta.dirname, "lib/fixtures/node-of-0.2"), node, { recursive: true });
     rmSync(path.join(node, lost));
     const file = path.join(node, "sidecar.json");
     const known = nodesKnownTo(file, { ...loadSidecarConfig(file), dir: node });
