@@ -107,7 +107,10 @@ async function upgradeShards(test: Test): Promise<void> {
   await on.until("the last release on all", async () => (await versions()).size === 1);
   test.same([...(await versions())], [`${earlier.sqlVersion} ${earlier.sqlVersion}`], "control");
 
-  const payers = machines.map((machine) => new Payer(urlOf(machine), 10 * machine, urlOf(machine, 1)));
+  // Only the nodes of home have gateways.
+  const payers = machines
+    .slice(0, perShard)
+    .map((machine) => new Payer(urlOf(machine), 10 * machine, urlOf(machine, 1)));
   test.teardown(() => Promise.all(payers.map((each) => each.stop())));
   const goOn = async (): Promise<void> => {
     const before = payers.map(({ ids }) => ids.length);
@@ -169,7 +172,7 @@ async function upgradeShards(test: Test): Promise<void> {
   );
   for (const shard of ["main", "s2"]) {
     const status = JSON.parse(await on.done(1, `status --shard ${shard} --json`));
-    const wanted = { sidecar: runningRelease, gateway: runningRelease };
+    const wanted = { sidecar: runningRelease, ...(shard === "main" && { gateway: runningRelease }) };
     test.has(Object.values(status.versions), Array(perShard).fill(wanted), shard);
   }
 }

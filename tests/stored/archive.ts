@@ -10,8 +10,8 @@ export const archives: Readonly<Record<number, string>> = {
   5: "formats-1-to-5.tar.zst",
 };
 
-/** zstd finds repetitions up to 2^28 bytes apart, and needs so much memory to unpack them. */
-export const windowLog = 28;
+/** zstd finds repetitions up to 2^30 bytes apart, and needs so much memory to unpack them. */
+export const windowLog = 30;
 
 export type Stored = { readonly format: number; readonly isSharded: boolean };
 

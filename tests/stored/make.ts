@@ -172,7 +172,7 @@ async function pack(file: string): Promise<void> {
     "--sparse",
     "--no-recursion",
     "--files-from=-",
-    `--use-compress-program=zstd -12 --long=${windowLog}`,
+    `--use-compress-program=zstd -15 --long=${windowLog}`,
   ];
   await run("tar", [...options, `--file=${path.resolve(file)}`], {
     cwd: madeIn,
