@@ -128,6 +128,8 @@ quorate_check_sql_version(Oid extension)
 						get_extension_name(extension), version),
 				 errdetail("This release has version %s.", QUORATE_SQL_VERSION),
 				 errhint("Install the newer release again.")));
+	if (shard_has_no_row)
+		return;					/* "quorate alter" adds the extension to plain databases, which keep serving */
 	if (gateway[0] != '\0' && strcmp(gateway, QUORATE_SQL_VERSION) != 0)
 		ereport(ERROR,
 				(errcode(ERRCODE_CANNOT_CONNECT_NOW),

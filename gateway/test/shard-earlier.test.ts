@@ -111,9 +111,9 @@ test("helpers of declared code", async (t) => {
 
 test("a shard serves nobody but the superuser before its update, and a gateway holds its clients", async (t) => {
   const { servers, client, updateEach } = await startShards(t, { sqlVersion: oldestPeer.sqlVersion });
-  const directly = async (user: string, options = ""): Promise<string | undefined> => {
+  const directly = async (user: string, options = "", database = "app"): Promise<string | undefined> => {
     const host = servers[1]?.socketDirectory ?? "";
-    const session = new pg.Client({ host, port: 5432, database: "app", user, options });
+    const session = new pg.Client({ host, port: 5432, database, user, options });
     await session.connect();
     return outcome(session, "select 1").finally(() => session.end());
   };
@@ -141,6 +141,14 @@ test("a shard serves nobody but the superuser before its update, and a gateway h
   for (const options of ["-c quorate_sharding.probes=on", "-c quorate_sharding.gateway=1.999"]) {
     t.equal(await directly("postgres", options), "57P03", `a gateway of another release: ${options}`);
   }
+
+  await servers[1]?.sql("create database plain");
+  const owner = await servers[1]?.connect("", "plain");
+  await owner?.query(`create extension quorate version '${oldestPeer.sqlVersion}';
+    create extension quorate_sharding version '${oldestPeer.sqlVersion}'`);
+  await owner?.end();
+  const asOldGateway = await directly("app", "-c quorate_sharding.probes=on", "plain");
+  t.equal(asOldGateway, "1", "a database that has the extension, but is no shard, stays open");
 });
 
 test("transaction ids that a shard has given by itself keep their meaning", async (t) => {

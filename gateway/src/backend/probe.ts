@@ -5,6 +5,7 @@
 
 import { revocationsSql } from "@quorate/config/login-roles.ts";
 import { importSettingSql } from "@quorate/proto/tables/import-route.ts";
+import { isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import { quoteLiteral } from "@quorate/wire/quote.ts";
 import { pins } from "../facts/statement-facts.ts";
 
@@ -51,7 +52,7 @@ export const aboutDatabaseSql = `SELECT EXISTS (${extensionSql}), pg_catalog.to_
  * PEER(0.4): It admits every gateway, so we look at its version ourselves. The answer is a row if the database is sharded.
  */
 export const earlierShardSql =
-  "SELECT NULL, 'earlier' FROM pg_catalog.pg_extension WHERE extname OPERATOR(pg_catalog.=) 'quorate_sharding' " +
+  `SELECT NULL, 'earlier' WHERE EXISTS (${isShardedSql}) ` +
   "AND pg_catalog.current_setting('quorate.sql_version', true) OPERATOR(pg_catalog.=) '1.3'";
 
 /** The comment keeps a shard from asking for the other shards' locks, which nobody would answer during this query. */

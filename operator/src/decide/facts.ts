@@ -42,8 +42,8 @@ export type NodeFacts = {
 export type LeaderFacts = {
   readonly id: string;
   readonly major: number;
-  /** It runs an earlier version of the SQL than this release has. */
-  readonly isEarlier?: boolean;
+  /** It runs an earlier version of the SQL than this release has. Undefined: its PostgreSQL hasn't answered. */
+  readonly isEarlier?: boolean | undefined;
   readonly ruleset: Ruleset;
   /** Of the cluster's record. */
   readonly recordedIds: readonly string[];

@@ -21,7 +21,7 @@ export const changesRelease = (facts: Facts): boolean => dueShards(facts).length
 
 /** A failover to an upgraded follower also begins it. From then on clients wait, so nothing may hold up the rest. */
 const hasPauseBegun = ({ leaders }: Facts): boolean =>
-  leaders.values().some(({ isEarlier }) => isEarlier !== true);
+  leaders.values().some(({ isEarlier }) => isEarlier === false);
 
 const areFollowersDone = (facts: Facts): boolean =>
   facts.roster.shards

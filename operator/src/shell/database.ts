@@ -126,7 +126,7 @@ function recordedFacts(own: Description, ruleset: Ruleset): Omit<LeaderFacts, "i
     formerIds,
     settings,
     preference: leadership ?? {},
-    isEarlier: compareSqlVersions(own.versions.sql ?? sqlVersion, sqlVersion) < 0,
+    isEarlier: own.versions.sql ? compareSqlVersions(own.versions.sql, sqlVersion) < 0 : undefined,
     isSettingUnfinished: previousSettings !== null,
     wantedShards: own.record.growth?.memory.wantedShards,
     jobs: jobStatuses(presentJobs([own])),

@@ -272,7 +272,6 @@ read_shard(void)
 	shard_has_no_row = false;
 	if (!OidIsValid(extension) || shard_as_plain)
 		return false;
-	quorate_check_sql_version(extension);
 	this_shard.schema = get_extension_schema(extension);
 	shard_table = get_relname_relid("shard", this_shard.schema);
 	row = shard_read_own_row("shard", InvalidOid, &columns);
@@ -285,6 +284,7 @@ read_shard(void)
 	relations = empty_cache(relations, sizeof(KnownRelation));
 	functions = empty_cache(functions, sizeof(KnownFunction));
 	shard_has_no_row = row == NULL;
+	quorate_check_sql_version(extension);
 	if (row == NULL)
 		return false;
 

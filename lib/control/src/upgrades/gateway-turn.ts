@@ -40,7 +40,8 @@ export async function successions(home: Shard): Promise<Succession[]> {
 /** Returns when the earlier gateways have passed on their clients, so that all their transactions have ended. */
 export async function callSuccessors(home: Shard, all: readonly Succession[]): Promise<void> {
   const called = all.flatMap(({ gateway, successor }) => (successor ? { gateway, successor } : []));
-  await Promise.all(
+  // Once one gateway holds its clients, the switchover must follow. Running the command again calls those that were missed.
+  await Promise.allSettled(
     called.map(({ successor: { through, name } }) => manage(through, "callGateway", { name })),
   );
   const haveGone = async (): Promise<boolean> =>

@@ -220,10 +220,7 @@ async function switchOver(member: Member): Promise<void> {
       );
       await startAgain(session, leader.node, leader.pid ?? undefined);
     }
-    await session.waitFor(
-      () => leaderAmong(session.statuses())?.term !== leader.term || undefined,
-      newsMs,
-    );
+    await session.waitFor(() => leaderAmong(session.statuses())?.term !== leader.term || undefined, newsMs);
     return false;
   };
   const what = `a leader of ${shard.file.cluster} with the new release`;
@@ -283,6 +280,10 @@ export async function upgradeCluster(
     onEachShard(cluster, target, { dryRun: isDry }, (shard, options) => upgrade(shard, binDir, options));
   const pauses = binDir === undefined && (await decided("a pause", z.boolean(), () => needsPause(cluster)));
   if (!pauses && !dryRun) {
+    if (cluster.file.shards !== undefined) {
+      // A gateway that has missed the pause can't use the shards until its successor is called.
+      await callSuccessors(cluster, await successions(cluster));
+    }
     return eachAlone(false);
   }
   if (!pauses) {
