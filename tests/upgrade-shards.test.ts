@@ -1,8 +1,7 @@
 // needs: postgres, earlier-release, alone
 /**
- * Two shards on machines of the last release get this one while clients transfer money between them. The command is
- * killed in the pause, and then run again. With QUORATE_MEASURE it isn't killed, so that the printed pause is the usual
- * one (docs/upgrade.md).
+ * Two shards on machines of the last release get this one while clients transfer money between them. It prints how long
+ * they have waited (docs/upgrade.md). upgrade-shards-killed.slow.test.ts also kills the command in the pause.
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -24,7 +23,7 @@ import t, { type Test } from "tap";
 import { LoopbackMachines } from "./lib/loopback-machines.ts";
 import { valuesAt } from "./shards/lib/growth.ts";
 
-const measures = process.env["QUORATE_MEASURE"] !== undefined;
+const kills = process.env["QUORATE_KILLS"] !== undefined;
 const perShard = 2;
 const machines = Array.from({ length: 2 * perShard }, (_, at) => at + 1);
 const restMs = 20;
@@ -136,15 +135,21 @@ async function upgradeShards(test: Test): Promise<void> {
           payer.longestMs = 0;
         }
       }
-      if (!measures && line.includes("holds new transactions") && command.exitCode === null) {
+      if (kills && line.includes("holds new transactions") && command.exitCode === null) {
         killTree(command.pid ?? 0);
       }
     });
   }
-  if (!test.same(await ended, measures ? [0, null] : [null, "SIGKILL"])) {
+  if (!test.same(await ended, kills ? [null, "SIGKILL"] : [0, null])) {
     return;
   }
-  await (measures || on.done(1, "cluster upgrade"));
+  if (kills) {
+    // A kill in the middle of an election leaves no leader for a few seconds, and the command needs one.
+    const leads = async (shard: string): Promise<boolean> =>
+      JSON.parse((await on.run(1, `status --shard ${shard} --json`)).stdout).leader !== null;
+    await on.until("leaders", async () => (await Promise.all(["main", "s2"].map(leads))).every(Boolean));
+    await on.done(1, "cluster upgrade");
+  }
   test.same([...(await versions())], [`${sqlVersion} ${sqlVersion}`], "all nodes have this release");
   await goOn();
   await Promise.all(payers.map((each) => each.stop()));
