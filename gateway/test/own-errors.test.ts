@@ -217,6 +217,12 @@ t.test("a Parse or a Close that was never answered leaves no trace", async (t) =
   t.equal(outline(await client.until(1)), "SELECT 1 I", "a repeated request finds what it closes later");
 });
 
+t.test("a request isn't repeated without the message that fails it", async (t) => {
+  const { setting, client } = await connected(t);
+  await loseWith(setting, client, "none", unsynced("select 1"), wire.describe("S", "unknown"), sync());
+  t.equal(outline(await client.until(1)), "08007 I");
+});
+
 t.test("a rollback to a savepoint of a lost transaction gets the error that can be retried", async (t) => {
   const { setting, client } = await connected(t);
   for (const send of [query, extended]) {

@@ -43,7 +43,9 @@ export function fail(session: Session, server: Connection, error: WireError): Ou
   server.ledger.push(owed.failing);
   const bind = message(fe.bind, `\0${serverNamePrefix}none\0`, Buffer.alloc(6));
   server.link.send(bind, 0, bind.length);
-  session.ensureRequest().extend();
+  const request = session.ensureRequest();
+  request.extend();
+  request.onlyOnce(); // Its copy lacks this error, so a repeat would commit what has to fail.
   return done;
 }
 

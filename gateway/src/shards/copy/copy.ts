@@ -20,9 +20,6 @@ import { everywhere } from "../transactions/transactions.ts";
 import { markFor, marksParts } from "../transactions/waiting-triggers.ts";
 import { CopyDealer, earliest, partsFor } from "./copy-dealer.ts";
 
-// Release 0.2 published this name here.
-export { inOrder };
-
 type Lines = Extract<Route, { kind: "lines" | "all lines" }>;
 
 export async function copyLines(reply: Reply, way: Lines, routed: Routed): Promise<End> {

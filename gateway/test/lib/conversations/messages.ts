@@ -10,6 +10,7 @@ export type Message = {
   readonly sql?: string;
   readonly statement?: string;
   readonly portal?: string;
+  readonly values?: readonly string[];
 };
 
 const quoted = (name: string): string => `"${name}"`;
@@ -35,6 +36,7 @@ export const bind = (portal: string, statement: string, values: readonly string[
   text: `Bind ${quoted(statement)} (${values.join(", ")}) as ${quoted(portal)}`,
   statement,
   portal,
+  values,
 });
 
 export const execute = (portal: string, rows = 0): Message => ({

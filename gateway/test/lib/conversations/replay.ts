@@ -125,13 +125,15 @@ export class Replay {
     const usesStatement = message.statement !== undefined && (message.type === "B" || message.type === "D");
     const sql = view.sqlOf(message);
     const mayBeGone = message.statement === "" && this.#unnamedMayBeGone;
-    // A server connection that lacks the statement must prepare it, and can't do so in a failed transaction …
+    // A server connection that lacks the statement must prepare it, and can't do so in a failed transaction.
     const isUnprepared =
       code === "25P02" && view.status === "E" && (mayBeGone || controlOf(sql ?? "") === undefined);
-    if (usesStatement && ((code === "26000" && mayBeGone) || isUnprepared)) {
+    // A direct connection counts the values of a Bind before it notices that a column's type has changed.
+    const lacksValues = code === "42804" && sql?.includes("$1") === true && message.values?.length === 0;
+    if (usesStatement && ((code === "26000" && mayBeGone) || isUnprepared || lacksValues)) {
       this.#hide([failure]);
     } else if (usesStatement && code === "42P01" && sql !== undefined) {
-      // … or after its table has been dropped, which a direct connection may notice only later.
+      // Nor can it prepare the statement after its table has been dropped, which a direct connection may notice only later.
       this.steps.push({ message: say.parse("aside", sql), like: exchange });
     } else if (state !== "ignored") {
       this.steps.push({ message, like: exchange });
