@@ -64,7 +64,8 @@ for (const [what, crashesOn] of [
 ] as const) {
   t.test(`the client's statement, and then ${what}`, async (t) => {
     const { gateway, crashes, rule } = await cluster(t);
-    const client = await gateway.client({ options: "-c work_mem=77MB" });
+    const client = await gateway.client();
+    await client.query("set work_mem = '77MB'");
     rule.crashesOn = crashesOn;
     await t.rejects(client.query(statement), { code: "57P02" });
     t.same(crashes, ["the client's", "the gateway's"]);
