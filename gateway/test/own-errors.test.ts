@@ -219,7 +219,7 @@ t.test("a Parse or a Close that was never answered leaves no trace", async (t) =
 
 t.test("a request isn't repeated without the message that fails it", async (t) => {
   const { setting, client } = await connected(t);
-  await loseWith(setting, client, "none", unsynced("select 1"), wire.describe("S", "unknown"), sync());
+  await loseWith(setting, client, "_none", unsynced("select 1"), wire.describe("S", "unknown"), sync());
   t.equal(outline(await client.until(1)), "08007 I");
 });
 

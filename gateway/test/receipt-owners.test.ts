@@ -95,15 +95,19 @@ t.test("COMMIT PREPARED and ROLLBACK PREPARED get their true outcome", async (t)
   await prepare();
   const stranger = await RawClient.login(gateway.port, { user: "stranger", database: "postgres" });
   await stranger.query("select");
-  const passage = proxy.passages.findLast((each) => each.sent.includes("stranger")) as Passage;
-  passage.up.pause();
-  stranger.send(query("commit prepared 'p'"));
+  const passages = proxy.passages.filter((each) => each.sent.includes("stranger"));
+  const text = "commit prepared 'p' /* refused */";
+  for (const each of passages) {
+    // Only the answer to this text is lost.
+    each.up.prependListener("data", () => void (each.sent.includes(text) && each.down.cork()));
+  }
+  stranger.send(query(text));
   await server.untilValue(
     "select state from pg_stat_activity where usename = 'stranger' and query ~ '^commit'",
     "idle",
   );
   await client.query("commit prepared 'p'");
-  passage.lose();
+  passageOf(text).lose();
   t.equal(told(await stranger.until(1, 60_000)), "E08006 Z", "another session's success isn't its own");
   await takeRows();
   stranger.close();
