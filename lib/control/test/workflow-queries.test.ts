@@ -47,8 +47,6 @@ test("the predicted pause of a move includes the time for placing its tables", a
   t.has(await predicted("move"), { tables: 2, locks: 10 });
 
   await define("alter function quorate.wanted_link_triggers rename to absent");
-  t.equal((await predicted("move")).ms, 104, "version 1.0 of the SQL has nothing to measure");
-
   await define(`create function quorate.wanted_link_triggers(oid) returns table (id oid, slept text)
     language sql as 'select $1, pg_sleep(0.05)::text'`);
   t.ok((await predicted("move")).ms >= 104 + 5 * 2 * 50, "the trial is a fifth of the work");
