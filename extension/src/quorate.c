@@ -187,7 +187,6 @@ _PG_init(void)
 	quorate_install_report();
 	quorate_install_timing();
 	quorate_define_client_log();
-	quorate_define_startup();
 	quorate_install_foreign_state();
 	shard_define_settings();
 	shard_define_one_shard();
@@ -222,6 +221,7 @@ _PG_init(void)
 	if (quorate_restoring)
 		return;
 
+	quorate_define_startup();
 	quorate_define_lost_requests();
 	shard_define_relays();
 	quorate_install_log_context();
