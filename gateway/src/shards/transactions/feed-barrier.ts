@@ -23,10 +23,6 @@ export async function markBarrier(
   if (first === undefined || mayHaveFeeds !== "t") {
     return false;
   }
-  const states = await allOf(others.map((member) => member.ask(barrierSql, true)));
-  if (states.some(([row]) => row?.[1] !== "t")) {
-    return false;
-  }
   const { number } = await mark(
     first,
     undefined,
