@@ -5,7 +5,7 @@ import { test } from "tap";
 import { factsIfTooLarge, fleetLimits } from "../src/facts/large-texts.ts";
 import { Advances, originOf } from "../src/fleet/advances.ts";
 import { capacityOf, placeRefusal } from "../src/fleet/destination.ts";
-import { heaviest } from "../src/fleet/memory.ts";
+import { heaviest } from "../src/workers/memory.ts";
 import { MeteredLink } from "../src/fleet/metered-link.ts";
 import { Rounds, Share } from "../src/fleet/shares.ts";
 import { WatchLevel } from "../src/fleet/watch-level.ts";

@@ -2,6 +2,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { type Tenant, tenantSecret } from "@quorate/config/fleet-map.ts";
 import { type Access, connectSidecar } from "@quorate/proto";
+import { wireError } from "@quorate/wire/errors.ts";
 import { answerCommand } from "../admin/commands.ts";
 import { maxGrowth } from "../backend/memory-estimate.ts";
 import { Counters } from "../budget/counters.ts";
@@ -10,10 +11,10 @@ import { type Login, mockSecretOf } from "../logins/login.ts";
 import { budgetOf, gatewayName } from "../route/clusters.ts";
 import type { Answerer } from "../route/leader-source.ts";
 import { SidecarWatch, usualManner } from "../route/sidecar-watch.ts";
+import { keepWithin } from "../workers/memory.ts";
 import { Worker } from "../workers/worker.ts";
 import { advanceMs } from "./advances.ts";
 import { hasPlace, isScarce, type Places } from "./destination.ts";
-import { keepWithin } from "./memory.ts";
 import { type Meter, meteredTransport } from "./metered-link.ts";
 import { type Rounds, Share } from "./shares.ts";
 import { WatchLevel } from "./watch-level.ts";
@@ -231,7 +232,11 @@ export class OpenTenant {
     const { settings, totals } = this.#host;
     if (this.#unweighedBytes * maxGrowth >= settings.memoryBytes) {
       this.#unweighedBytes = 0;
-      totals.tooHeavy += keepWithin(this.worker, settings.memoryBytes);
+      const reason = `this tenant's connections need more than ${settings.memoryBytes} bytes of the gateway's memory`;
+      const hint =
+        "Prepare fewer statements, send shorter ones, read all answers, or have fleet.memoryBytes raised.";
+      const error = wireError("FATAL", "53200", reason, { hint });
+      totals.tooHeavy += keepWithin(this.worker, settings.memoryBytes, error);
     }
   }
 

@@ -48,6 +48,12 @@ export function checkMemory(session: Session): number {
 
 export const tooMuchMemoryLine = "a session needs too much memory, so it is ended";
 
+export const mayBeCommitted = (error: WireError): WireError => ({
+  ...error,
+  code: "08007",
+  detail: "A request that has not been answered may have been committed.",
+});
+
 export function endForMemory(session: Session, error: WireError): void {
   const { link, branch, request, host } = session;
   // A client that doesn't read would keep its queue, and no error can follow a part of an answer.
@@ -55,8 +61,7 @@ export function endForMemory(session: Session, error: WireError): void {
     link.destroy();
   } else {
     const mayCommit = (branch.server?.ledger.length ?? 0) > 0 && request?.nature !== nature.reads;
-    const detail = "A request that has not been answered may have been committed.";
-    session.send(errorBytes(mayCommit ? { ...error, code: "08007", detail } : error));
+    session.send(errorBytes(mayCommit ? mayBeCommitted(error) : error));
     link.resume();
     branch.pool.host.later(lingerMs, () => link.destroy());
   }

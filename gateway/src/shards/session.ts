@@ -7,6 +7,7 @@
 import type { LoadedMap, ShardName } from "@quorate/sharding";
 import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
+import type { WireError } from "@quorate/wire/errors.ts";
 import { messageAt } from "@quorate/wire/frontend.ts";
 import { callerMessage, noteCaller } from "../backend/client-marks.ts";
 import { maxSessionBytes } from "../backend/memory-estimate.ts";
@@ -14,7 +15,7 @@ import type { Pool } from "../backend/pool.ts";
 import { nothingReported, type Reported, settingsOf } from "../backend/settings.ts";
 import type { SessionSpec } from "../cluster/clients.ts";
 import { leftoversStatus, restApplication, takeLeftovers } from "../session/leftovers.ts";
-import { allowanceAt, tooMuchMemory, tooMuchMemoryLine } from "../session/memory-limit.ts";
+import { allowanceAt, mayBeCommitted, tooMuchMemory, tooMuchMemoryLine } from "../session/memory-limit.ts";
 import { hasVanished } from "../transport/peer-watch.ts";
 import type { Link, LinkOwner } from "../transport/transport.ts";
 import { Calls } from "./calls/calls.ts";
@@ -241,7 +242,7 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
 
   /** Between two messages, so that nothing is under way that could commit. What this throws ends the session. */
   #checkMemory(): void {
-    const bytes = keptBytesOf(this.#context);
+    const bytes = this.keptBytes;
     if (bytes > maxSessionBytes) {
       const { database, user } = this.spec;
       this.#shards.home.shared.log("warn", tooMuchMemoryLine, {
@@ -407,6 +408,16 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
       this.cancel(() => {});
       this.#context.shardSessions.close();
     }
+  }
+
+  get keptBytes(): number {
+    return keptBytesOf(this.#context);
+  }
+
+  endForMemory(error: WireError): void {
+    const isIdle = this.#request === "none" && !this.client.lent && !this.#fastPath.leavesRequest;
+    this.client.fatal(failure(isIdle ? error : mayBeCommitted(error)));
+    this.#end();
   }
 
   // --- for moving

@@ -4,6 +4,7 @@
  * `send` returns. Two implementations: net-transport.ts (Node's own sockets) and the native addon.
  */
 import type { SecureContext } from "node:tls";
+import type { WireError } from "@quorate/wire/errors.ts";
 import type { Meter } from "../stats/meter.ts";
 import type { ConnectionCounts } from "./connection-counts.ts";
 
@@ -55,6 +56,9 @@ export interface WholeSession {
   readonly rests: boolean;
   /** Since when it has had no request; now, while it has one. */
   readonly idleSinceMs: number;
+  /** An estimate of what it keeps in the gateway's memory, with its parts. */
+  readonly keptBytes?: number;
+  endForMemory?(error: WireError): void;
   cancel(done: () => void): void;
   /** A part has dealt with a server's ReadyForQuery, and can take its next request. */
   answered(): void;

@@ -15,6 +15,7 @@ import type { OpenPort } from "../transport/ports.ts";
 import { Relays } from "../transport/relays.ts";
 import type { Listener } from "../transport/transport.ts";
 import { Acceptor } from "./acceptor.ts";
+import { MemoryGuard } from "./memory.ts";
 import { reachOld } from "./reach-old.ts";
 
 const sweepEveryMs = 250;
@@ -35,6 +36,7 @@ export class Worker {
   #shards: Shards | undefined;
   #otherShards: readonly ShardOptions[];
   readonly #relays: Relays;
+  readonly #memory = new MemoryGuard();
   readonly #listeners: Listener[] = [];
   readonly #ports: OpenPort[] = [];
   readonly #unsubscribe: () => void;
@@ -164,7 +166,11 @@ export class Worker {
 
   #beginSweeps(): void {
     this.#sweeper ??= setInterval(
-      () => this.options.transport.turn(() => this.sweep()),
+      () =>
+        this.options.transport.turn(() => {
+          this.sweep();
+          this.#memory.sweep(this);
+        }),
       sweepEveryMs,
     ).unref();
   }
