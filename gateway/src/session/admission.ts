@@ -2,6 +2,7 @@
 
 import { message } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle } from "@quorate/wire/codec.ts";
+import { serialize } from "pg-protocol";
 import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
 import type { Statement } from "../backend/statements.ts";
@@ -131,7 +132,7 @@ export function enterVerbatim(branch: Branch, server: Connection): void {
   if (hasOwn) {
     server.closeShared();
   }
-  server.internal(hasOwn ? "" : "DEALLOCATE ALL", () => {
+  server.internalMessages(besidePortals(hasOwn ? [] : ["DEALLOCATE ALL"]), () => {
     if (server.phase === "closed") {
       return;
     }
@@ -208,7 +209,7 @@ function makeNamed(branch: Branch, server: Connection, left: [string, Statement]
   // A failure would end an open transaction.
   const guarded = server.status !== txIdle;
   if (guarded) {
-    server.internal(`SAVEPOINT ${guard}`, () => {});
+    server.internalMessages(besidePortals([`SAVEPOINT ${guard}`]), () => {});
   }
   const parse = Buffer.concat([parseAs(name, statement), message(fe.sync)]);
   server.internalMessages(parse, ({ error }) => {
@@ -219,7 +220,8 @@ function makeNamed(branch: Branch, server: Connection, left: [string, Statement]
       branch.pinning.couldNotMake(name, statement);
     }
     if (guarded) {
-      server.internal(`${error === undefined ? "" : `ROLLBACK TO ${guard};`}RELEASE ${guard}`, more);
+      const undo = error === undefined ? [] : [`ROLLBACK TO ${guard}`];
+      server.internalMessages(besidePortals([...undo, `RELEASE ${guard}`]), more);
     } else {
       more();
     }
@@ -227,3 +229,17 @@ function makeNamed(branch: Branch, server: Connection, left: [string, Statement]
 }
 
 const guard = "__quorate_named";
+
+/** A request with these statements. A simple query would close the client's unnamed portal. */
+function besidePortals(statements: readonly string[]): Buffer {
+  const close = serialize.close({ type: "S", name: guard });
+  const messages = statements.flatMap((text) => [
+    close, // An earlier one may have failed before its end.
+    serialize.parse({ name: guard, text }),
+    serialize.bind({ portal: guard, statement: guard }),
+    serialize.execute({ portal: guard }),
+    serialize.close({ type: "P", name: guard }),
+    close,
+  ]);
+  return Buffer.concat([...messages, serialize.sync()]);
+}
