@@ -150,6 +150,15 @@ t.test("a pipeline is answered although a statement in front of it can't be prep
   );
 });
 
+t.test("the gateway's own statements leave the unnamed portal open", async (t) => {
+  const { client } = await connected(t);
+  await client.query("begin");
+  await ask(client, parse("rows", "select generate_series(1, 3)"), bind("", "rows"), execute("", 1), sync());
+  const prepares = [parse("", "prepare p as select"), bind("q", ""), execute("q"), sync()];
+  t.equal(await ask(client, ...prepares), "PREPARE T");
+  t.equal(await ask(client, execute(""), sync()), "SELECT 2 T");
+});
+
 t.test("a banned query that begins a block fails that block", async (t) => {
   const { setting, client } = await connected(t);
   const text = `begin; ${insert}`;
@@ -189,6 +198,14 @@ t.test("a ROLLBACK that is lost with its server has ended the transaction", asyn
   await client.query("begin");
   await loseWith(setting, client, "rollback", query("rollback"));
   t.equal(outline(await client.until(1)), "ROLLBACK I");
+});
+
+t.test("a lost request whose Parse had to fail hasn't run the statement of that name", async (t) => {
+  const { setting, client } = await connected(t);
+  await ask(client, parse("s", "rollback"), sync());
+  await client.query("begin");
+  await loseWith(setting, client, "legs", parse("s", insert), bind("", "s"), execute(""), sync());
+  t.equal(outline(await client.until(1)), "40001 E");
 });
 
 t.test("no transaction is chained to a lost one", async (t) => {

@@ -60,6 +60,21 @@ t.test("a planned change in the middle of a request of several statements", asyn
   client.close();
 });
 
+t.test("a request that is taken back before its BEGIN has run leaves a failed transaction", async (t) => {
+  const client = await login();
+  const barrier = await closeBarrier(postgres);
+  client.send(wire.query("select 1; select from barrier; begin"));
+  await barrier.reached();
+  leaders.set({ ...at(3), holding: true });
+  t.match(readable(await client.until(1)).slice(-2), [/\|C40001\|/, "Z E"]);
+  await barrier.open();
+  leaders.set(at(3));
+  t.match(readable(await client.query("insert into steps values (3)")), [/\|C25P02\|/, "Z E"]);
+  t.same(readable(await client.query("commit")), ["C ROLLBACK\0", "Z I"]);
+  t.equal(await postgres.sql("select count(*) from steps"), "0");
+  client.close();
+});
+
 /** The gateway's cancel requests are held until they are let go. */
 function holdCancels(): () => void {
   const { worker } = gateway;

@@ -14,7 +14,7 @@ const sharedName = new RegExp(`${serverNamePrefix}\\d+`, "g");
 const closedSide = "QR020";
 
 /** What is taken back and can't be made again, as some of it has been answered. */
-const handedOver = wireError(
+export const handedOver = wireError(
   "ERROR",
   "40001",
   "the transaction was rolled back: another node is about to lead",

@@ -25,7 +25,15 @@ import { look } from "./look.ts";
 import { isInDoubt, serverLost } from "./loss.ts";
 import { draining, leaving, looking, open, waiting } from "./phase.ts";
 import { Pinning } from "./pinning.ts";
-import { leaveFailing, losesServerBefore, repeat, sendAgain, takeBack, takesCareOf } from "./repeats.ts";
+import {
+  failBlockNotBegun,
+  leaveFailing,
+  losesServerBefore,
+  repeat,
+  sendAgain,
+  takeBack,
+  takesCareOf,
+} from "./repeats.ts";
 import type { Resume } from "./restore.ts";
 import { restoreAll, restoreInTransaction } from "./restore.ts";
 import { noteParts } from "./result-parts.ts";
@@ -855,7 +863,7 @@ export class Branch implements Waiter {
       server.usage.disownDraws();
     }
     this.#transactionEnds(server);
-    return restoreAll(this, server, goOnAfter);
+    return failBlockNotBegun(this) || restoreAll(this, server, goOnAfter);
   }
 
   afterReady(): void {

@@ -1,15 +1,18 @@
 /** Requests that are repeated: on the leader, or on the next leader. */
 
-import { txIdle } from "@quorate/wire/codec.ts";
+import { readyForQuery } from "@quorate/wire/build.ts";
+import { txFailed, txIdle } from "@quorate/wire/codec.ts";
 import type { Seen } from "../backend/answers.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Trouble } from "../backend/holder.ts";
 import { isAnotherServer } from "../backend/losses.ts";
+import { handedOver } from "../backend/server-errors.ts";
 import { nature } from "../facts/nature.ts";
 import { type Endpoint, sameEndpoint } from "../route/endpoint.ts";
 import { noSuchProcess } from "./aim.ts";
 import type { Branch } from "./branch.ts";
 import { afterEnd, type Cut, leftOf, mayRepeat } from "./cut-short.ts";
+import { Failure } from "./failure.ts";
 import { open, waiting } from "./phase.ts";
 import type { Request } from "./request.ts";
 import { consume } from "./requests.ts";
@@ -75,6 +78,7 @@ export function takesCareOf(branch: Branch, server: Connection, trouble: Trouble
       return false;
     case "taken back":
       if (!repeatable(branch, server, "refused")) {
+        request.failBegin();
         return false;
       }
       request.willBe("elsewhere");
@@ -158,6 +162,21 @@ export function takeBack(branch: Branch, server: Connection): void {
   }
   server.cancels.takeBack();
   session.host.cancelRequest(branch, server);
+}
+
+/**
+ * The server is outside of a transaction because the gateway has cancelled a request before its BEGIN. The client may go
+ * on as if the block had begun, so that block has failed. Returns true if the client has been told so.
+ */
+export function failBlockNotBegun({ session }: Branch): boolean {
+  if (session.request?.beginHasFailed !== true || session.link.whole !== undefined) {
+    return false;
+  }
+  const failure = new Failure(session, handedOver, true);
+  failure.noteTold();
+  session.setFailure(failure);
+  session.send(readyForQuery(txFailed));
+  return true;
 }
 
 /** A request has failed there, and will be made elsewhere. */

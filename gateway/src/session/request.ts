@@ -37,7 +37,7 @@ export type Redo =
 export class Request {
   #nature: number = nature.reads;
   /** The last one of these that it executes. */
-  #border: "begin" | "rollback" | "unparsed" | undefined;
+  #border: "begin" | "failed begin" | "rollback" | "unparsed" | undefined;
   #lost: (FirstLoss & { readonly lastMs: number }) | undefined;
   #copy: RequestCopy | undefined;
   /** -1: it can't be made again. */
@@ -97,6 +97,17 @@ export class Request {
   /** It leaves a transaction open: its COMMIT comes later. */
   get begins(): boolean {
     return this.#border === "begin";
+  }
+
+  /** The gateway has failed it, perhaps before its BEGIN could run. */
+  failBegin(): void {
+    if (this.#border === "begin") {
+      this.#border = "failed begin";
+    }
+  }
+
+  get beginHasFailed(): boolean {
+    return this.#border === "failed begin";
   }
 
   /** One of its requests has ended outside of a transaction, so a BEGIN that was sent may not have run. */

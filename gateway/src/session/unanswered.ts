@@ -42,6 +42,8 @@ export function failUnanswered(
   const sendError = (): void => session.send(errorBytes(own ?? (hasToldLoss ? errors.later : errors.first)));
   let messages = 0;
   let hasAnswered = false;
+  // A message of this request was sure to fail, so the server would have skipped the statements after it.
+  let isDoomed = false;
   for (let index = 0; index < ledger.length; index++) {
     const kind = ledger.kind(index);
     if (kind === owed.internal) {
@@ -53,7 +55,8 @@ export function failUnanswered(
     const begins = isLone && !failure.isInBlock ? tagOfLoneBegin(session, facts) : undefined;
     const [effect] = facts?.effects ?? [];
     const rollsBack = isLone && isPlain && failure.isInBlock && effect?.kind === "rollback" && !effect.chain;
-    if (!hasFailed) {
+    isDoomed ||= kind === owed.failing;
+    if (!hasFailed && !isDoomed) {
       failure.follow(facts?.effects);
     }
     if (kind !== owed.query && kind !== owed.sync && kind !== owed.functionCall) {
@@ -73,14 +76,14 @@ export function failUnanswered(
     }
     failure.synced();
     session.send(readyForQuery(statusIn(failure)));
-    [messages, hasFailed, hasAnswered, own] = [0, false, true, undefined];
+    [messages, hasFailed, isDoomed, hasAnswered, own] = [0, false, false, true, undefined];
   }
   if (isUnsynced && (hasFailed || hasAnswered || messages > 0)) {
     if (!hasFailed) {
       sendError();
     }
     failure.noteTold();
-    failure.skipToSync(hasFailed);
+    failure.skipToSync(hasFailed || isDoomed);
   }
   return isUnsynced || failure.isInBlock ? failure : undefined;
 }

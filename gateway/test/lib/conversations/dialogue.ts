@@ -26,6 +26,8 @@ const lastAnswers: Partial<Record<Message["type"], string>> = {
 };
 const reported = ["application_name", "DateStyle", "TimeZone", "search_path"];
 const endsCopy = ({ message }: Exchange): boolean => message.type === "c" || message.type === "f";
+/** A client that has ignored an error may begin a COPY by mistake, and go on with other messages. */
+const breaksCopy = ({ message }: Exchange): boolean => "QPBDEC".includes(message.type);
 
 export class Dialogue {
   readonly client: RawClient;
@@ -83,7 +85,7 @@ export class Dialogue {
       } else if (lastAnswers[type] === undefined) {
         first.state = "answered";
       } else {
-        return !this.#copying || this.#waiting.some(endsCopy);
+        return !this.#copying || this.#waiting.slice(1).some((each) => endsCopy(each) || breaksCopy(each));
       }
       this.#waiting.shift();
     }

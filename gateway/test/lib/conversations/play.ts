@@ -65,8 +65,13 @@ export class Play implements Transcript {
           continue;
         }
         const lift = await this.#inject(step.fault);
-        this.events.push(...dialogue.send(step.messages));
+        const sent = dialogue.send(step.messages);
+        this.events.push(...sent);
         await dialogue.settle().finally(lift);
+        // PostgreSQL ends the session after this error.
+        if (sent.some((exchange) => errorOf(exchange)?.includes("during COPY from stdin"))) {
+          return;
+        }
       }
     } finally {
       dialogue.client.close();

@@ -126,8 +126,8 @@ export class Replay {
     const sql = view.sqlOf(message);
     const mayBeGone = message.statement === "" && this.#unnamedMayBeGone;
     // A server connection that lacks the statement must prepare it, and can't do so in a failed transaction.
-    const isUnprepared =
-      code === "25P02" && view.status === "E" && (mayBeGone || controlOf(sql ?? "") === undefined);
+    const endsFailure = (controlOf(sql ?? "") ?? "begins") !== "begins";
+    const isUnprepared = code === "25P02" && view.status === "E" && (mayBeGone || !endsFailure);
     // A direct connection counts the values of a Bind before it notices that a column's type has changed.
     const lacksValues = code === "42804" && sql?.includes("$1") === true && message.values?.length === 0;
     if (usesStatement && ((code === "26000" && mayBeGone) || isUnprepared || lacksValues)) {
@@ -207,6 +207,10 @@ export class Replay {
     const allowed = new Set<string>();
     let wasOpen = view.status !== "I";
     for (const [at, { message, batch }] of request.entries()) {
+      // PostgreSQL would have refused this name, and skipped the rest.
+      if (message.type === "P" && message.statement && view.statements.has(message.statement)) {
+        allowed.add(view.status === "I" ? "I" : "E");
+      }
       for (const count of view.executedBy(message).keys()) {
         const partial = new ClientView(view);
         partial.suppose(message, count + 1);
