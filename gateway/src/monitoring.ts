@@ -1,17 +1,20 @@
 /** What monitoring asks over HTTP: /metrics, authenticated as for sidecars, and /health, which is open to everybody. */
 
 import {
-  exposition,
+  acceptedMetricsFormat,
   type GuardedHttp,
   type GuardedHttpOptions,
   type Logger,
+  type MetricsFormat,
+  metricsContentTypes,
   SecretFile,
   startGuardedHttp,
 } from "@quorate/common";
+import type { GatewayMetrics } from "@quorate/proto/gateway-parent.ts";
 import type { Config } from "./config/config.ts";
 
 export type Monitored = {
-  readonly metrics: () => Promise<string>;
+  readonly metrics: (accepted: MetricsFormat) => Promise<GatewayMetrics>;
   readonly healthy: () => boolean;
   /** Also true while home has no leader, if another shard has one. */
   readonly servesAnyShard: () => boolean;
@@ -95,7 +98,13 @@ function optionsOf(
     onError: (error) => log.warn({ error }, "a request over HTTP failed"),
     routes: {
       "/metrics": {
-        answer: async (_known, _body, accept = "") => exposition(await metrics(), accept),
+        answer: async (_known, _body, accept) => {
+          const { format, text } = await metrics(acceptedMetricsFormat(accept));
+          return {
+            type: metricsContentTypes[format],
+            body: format === "openmetrics" ? `${text}# EOF\n` : text,
+          };
+        },
       },
       "/health": { open: true, answer: () => healthAnswer(healthy()) },
       "/health/any-shard": { open: true, answer: () => healthAnswer(servesAnyShard()) },

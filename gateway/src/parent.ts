@@ -21,7 +21,9 @@ export function answerParent(gateway: RunningGateway, canHandOver: boolean, ende
     }
     const { data } = message;
     if (data.kind === "metrics") {
-      void gateway.metrics().then((text) => say({ kind: "metrics", id: data.id, text }));
+      void gateway
+        .metrics(data.accepted)
+        .then((metrics) => say({ kind: "metrics", id: data.id, ...metrics }));
     } else if (canHandOver) {
       process.off("disconnect", ended);
     }

@@ -1,7 +1,8 @@
 /** Starts a gateway in this process: one worker on this thread, or several threads that share the port. */
 
-import { type Logger, messageOf, SecretFile, watchTlsFiles } from "@quorate/common";
+import { type Logger, type MetricsFormat, messageOf, SecretFile, watchTlsFiles } from "@quorate/common";
 import type { Announcement } from "@quorate/config/topology.ts";
+import type { GatewayMetrics } from "@quorate/proto/gateway-parent.ts";
 import { homeName } from "./admin/clusters.ts";
 import { answerCommand } from "./admin/commands.ts";
 import { leaseMetrics, metricsText } from "./admin/metrics.ts";
@@ -27,6 +28,7 @@ import { reachLeader } from "./takeover/reach-leader.ts";
 import type { Spread } from "./takeover/shared-commands.ts";
 import type { TakeoverHost, TakeoverSocket } from "./takeover/takeover-socket.ts";
 import { UpgradeTurn } from "./takeover/upgrade-turn.ts";
+import { tracingOf } from "./tracing/tracing.ts";
 import { type OpenPort, sharePorts, wantedPorts } from "./transport/ports.ts";
 import { makeWorker } from "./workers/make-worker.ts";
 import type { Worker } from "./workers/worker.ts";
@@ -52,8 +54,8 @@ export type RunningGateway = {
   readonly metricsPort: number | undefined;
   /** Ends when it serves sharded databases. */
   readonly withShards: Promise<void>;
-  /** What /metrics shows. */
-  metrics(): Promise<string>;
+  /** What /metrics shows to a scraper that accepts this format. */
+  metrics(accepted?: MetricsFormat): Promise<GatewayMetrics>;
   reload(): void;
   drain(): Promise<void>;
   /** A drain that is under way waits no longer. */
@@ -151,7 +153,7 @@ async function single(parts: WorkersParts): Promise<{ worker: Worker; workers: W
     adopt: async (parcel) => worker.clients.unload(parcel, worker.shards),
     handOver: (pass) => worker.handOver(pass),
     relay: () => worker.relay(),
-    metrics: () => metricsText(worker),
+    metrics: (format) => metricsText(worker, format),
     reconfigure(config, files) {
       worker.followShards(parts.shards.all.map(forOneWorker));
       reconfigure(config, files);
@@ -211,7 +213,7 @@ class GatewayProcess {
       takeoverSocket?.ports.find((each) => each.rest),
     );
     this.#monitoring = new Monitoring(config, {
-      metrics: () => this.#metrics(),
+      metrics: (accepted) => this.#metrics(accepted),
       healthy: () => this.#isHealthy,
       servesAnyShard: () => this.#isHealthy || this.#servesOtherShards,
       log,
@@ -372,13 +374,14 @@ class GatewayProcess {
     return hasLeader && this.#workers !== undefined && !this.#isDraining;
   }
 
-  async #metrics(): Promise<string> {
-    const ofWorkers = (await this.#workers?.metrics()) ?? "";
+  async #metrics(accepted: MetricsFormat = "prometheus"): Promise<GatewayMetrics> {
+    const format = tracingOf(this.#config) === undefined ? "prometheus" : accepted;
+    const ofWorkers = (await this.#workers?.metrics(format)) ?? "";
     const home = { name: servesShards(this.#config) ? homeName : undefined, limits: this.#budget.limits };
     const leases = [home, ...this.#shards.all].flatMap(({ name, limits }) =>
       limits.all.map((use) => ({ ...use, shard: name })),
     );
-    return ofWorkers + leaseMetrics(leases) + this.#rest.metrics();
+    return { format, text: ofWorkers + leaseMetrics(leases, format) + this.#rest.metrics(format) };
   }
 
   // --- ending
@@ -446,7 +449,7 @@ class GatewayProcess {
       readPort: workers.readPort,
       metricsPort: this.#monitoring.port,
       withShards: this.#withShards.promise,
-      metrics: () => this.#metrics(),
+      metrics: (accepted) => this.#metrics(accepted),
       reload: () => {
         // A process that only relays must not begin to watch or lease again.
         if (this.#ended === undefined) {

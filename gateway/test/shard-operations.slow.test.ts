@@ -57,7 +57,7 @@ test("the gateway of a sharded database", async (t) => {
       { id: one.id, shard: "s2", state: "idle in transaction" },
       { id: two.id, shard: "s2", state: "active" },
     ]);
-    const metrics = await gateway.metrics();
+    const metrics = (await gateway.metrics()).text;
     t.match(metrics, /^quorate_gateway_pool_servers\{.*database="app".*shard="s2"\} [2-9]$/m);
     t.match(metrics, /^quorate_gateway_shard_has_leader\{.*shard="s2"\} 1$/m);
     t.match(metrics, /^quorate_gateway_shard_commits_total\{.*outcome="committed"\} [1-9]/m);

@@ -46,7 +46,7 @@ async function exported(work: Promise<unknown>): Promise<{ text: string; spans: 
 }
 
 async function somebodyWaits(): Promise<void> {
-  while (!/pool_waiting\{.*\} 1/.test(await gateway.metrics())) {
+  while (!/pool_waiting\{.*\} 1/.test((await gateway.metrics()).text)) {
     await turn();
   }
 }
@@ -126,7 +126,8 @@ t.test("a full pool and a missing leader are different waits", async (t) => {
 });
 
 t.test("the histogram counts the wait for a connection", async (t) => {
-  const seconds = async () => Number(/request_seconds_sum\S* (\S+)/.exec(await gateway.metrics())?.[1]);
+  const seconds = async () =>
+    Number(/request_seconds_sum\S* (\S+)/.exec((await gateway.metrics()).text)?.[1]);
   await other.query("begin");
   const queued = client.query("select 1");
   await somebodyWaits();
@@ -149,13 +150,20 @@ t.test("only OpenMetrics has exemplars", async (t) => {
   const get = async (accept: string) =>
     (await fetch(`http://127.0.0.1:${gateway.metricsPort}/metrics`, { headers: { accept } })).text();
   t.match(await get("application/openmetrics-text;q=0.5"), new RegExp(`trace_id="${id}".*# EOF\n$`, "s"));
-  t.notMatch(await get("*/*"), /trace_id|EOF/);
+  t.match(await get("application/openmetrics-text"), "# TYPE quorate_gateway_spans counter\n");
+  for (const accept of ["*/*", "application/openmetrics-text;q=0, text/plain"]) {
+    t.notMatch(await get(accept), /trace_id|EOF/);
+    t.match(await get(accept), "# TYPE quorate_gateway_spans_total counter\n");
+  }
+  const untraced = await startTestGateway(server);
+  t.teardown(() => untraced.close());
+  t.equal((await untraced.metrics("openmetrics")).format, "prometheus", "and only while traces are on");
 });
 
 t.test("spans that the collector refuses are counted", async (t) => {
   status = 400;
   await exported(client.query(`select 1 ${comment()}`));
-  t.match(await gateway.metrics(), /outcome="failed"\} 2/);
+  t.match((await gateway.metrics()).text, /outcome="failed"\} 2/);
 });
 
 t.test("a closed gateway gives up its spans", async (t) => {

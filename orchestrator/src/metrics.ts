@@ -85,7 +85,7 @@ export class Metrics implements Listener {
   };
 
   /** Computed at each request, from the present observation. */
-  async render(observation: Observation | undefined): Promise<string> {
+  of(observation: Observation | undefined): Registry {
     this.#leader.reset();
     this.#reachable.reset();
     let term = 0;
@@ -101,6 +101,6 @@ export class Metrics implements Listener {
       this.#leader.set({ node: leader }, 1);
     }
     this.#term.set(term);
-    return this.registry.metrics();
+    return this.registry;
   }
 }

@@ -58,7 +58,7 @@ async function main(): Promise<void> {
       decisions: orchestrator.decisions,
       observation: orchestrator.observation,
     }),
-    metrics: () => metrics.render(orchestrator.observation),
+    metrics: () => metrics.of(orchestrator.observation).metrics(),
   });
   orchestrator.start();
   log.info({ zone: config.zone, nodes: config.nodes }, "orchestrator started");

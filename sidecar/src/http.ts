@@ -1,16 +1,16 @@
 /** The HTTP routes for load balancers, people and monitoring. /status and /metrics require authentication. */
 
 import {
-  exposition,
+  acceptedMetricsFormat,
   type GuardedHttp,
   type GuardedHttpOptions,
   type HttpRoute,
   jsonAnswer,
+  type MetricsFormat,
   startGuardedHttp,
 } from "@quorate/common";
 import { failedChecks, formatLsn, replayDelayOf, sessionsCheck, whyUnable } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import type { Registry } from "prom-client";
 import { followsLeader, leadsWithQuorum } from "./roles.ts";
 
 export type HttpOptions = GuardedHttpOptions & {
@@ -19,17 +19,14 @@ export type HttpOptions = GuardedHttpOptions & {
   readonly serves: () => boolean;
   /** Tells whether the node's twin has taken its place. */
   readonly hasRetired?: () => boolean;
-  readonly registry: Registry;
-  /** Returns the metrics of other parts, which follow our own. */
-  readonly more?: () => Promise<string>;
+  readonly metrics: (accepted: MetricsFormat) => Promise<{ type: string; body: string }>;
 };
 
 export function startHttp({
   status,
   serves,
   hasRetired,
-  registry,
-  more,
+  metrics,
   ...options
 }: HttpOptions): Promise<GuardedHttp> {
   const check = (holds: (status: NodeStatus) => boolean): HttpRoute => ({
@@ -68,10 +65,7 @@ export function startHttp({
       "/gateway": check(admits),
       ...options.routes,
       "/status": { answer: () => jsonAnswer(statusJson(status())) },
-      "/metrics": {
-        answer: async (_known, _body, accept = "") =>
-          exposition((await registry.metrics()) + ((await more?.()) ?? ""), accept),
-      },
+      "/metrics": { answer: (_known, _body, accept) => metrics(acceptedMetricsFormat(accept)) },
     },
   });
 }

@@ -345,7 +345,7 @@ function historyOf(
     fullPools: () => usage.fullPools,
     clientWarnings: () => usage.clientWarnings,
     otherWarnings: () => opening?.statusWarnings ?? [],
-    gatewayMetrics: async () => (await pooler?.metrics()) ?? "",
+    gatewayMetrics: async () => (await pooler?.metrics())?.text ?? "",
   });
   return { history, sampler };
 }

@@ -4,12 +4,14 @@ import { connect } from "node:net";
 import { hostPort } from "@quorate/common";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { serverCredentials, startSidecarServer } from "@quorate/proto";
+import { noGatewayMetrics } from "@quorate/proto/gateway-parent.ts";
 import { addManagement, type OperationHandlers, observingOperations } from "@quorate/proto/management.ts";
 import { withBundleHandlers } from "./bundles/bundle-handlers.ts";
 import { joinRoutes } from "./cluster/join-routes.ts";
 import { operationHandlers } from "./cluster/operations.ts";
 import { refuse } from "./cluster/record-store.ts";
 import { startHttp } from "./http.ts";
+import { metricsPage } from "./metrics-page.ts";
 import type { NodeContext } from "./node-context.ts";
 import type { Controls, NodeParts } from "./node-parts.ts";
 import { bindToNode } from "./process-host.ts";
@@ -106,7 +108,6 @@ export async function listenHttp(context: NodeContext, parts: NodeParts) {
       status,
       serves: () => pooler?.serves ?? true,
       hasRetired: () => twin.hasRetired,
-      registry,
       routes: isMachine
         ? joinRoutes({ config, recordStore, status, isFounding: () => membership.isFounding, logger })
         : {},
@@ -114,7 +115,11 @@ export async function listenHttp(context: NodeContext, parts: NodeParts) {
         isMachine && config.orchestrator?.web !== false
           ? webDoor({ dir: config.dir, id: config.node.id, log: logger })
           : undefined,
-      more: async () => ((await pooler?.metrics()) ?? "") + (await membership.metrics()),
+      metrics: async (accepted) =>
+        metricsPage((await pooler?.metrics(accepted)) ?? noGatewayMetrics, [
+          registry,
+          ...membership.metrics(),
+        ]),
       onError: (error) => logger.warn({ err: error }, "a request over HTTP failed"),
     }),
   );

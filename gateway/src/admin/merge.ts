@@ -141,5 +141,7 @@ export function mergeMetrics(texts: readonly string[]): string {
       }
     }
   }
-  return `${[...groups.values()].flatMap((group) => [...group.head, ...group.samples]).join("\n")}\n`;
+  return [...groups.values()]
+    .flatMap((group) => [...group.head, ...group.samples].map((line) => `${line}\n`))
+    .join("");
 }

@@ -1,5 +1,6 @@
-/** The worker's counters in Prometheus's text format, made when they are asked for: nothing is paid on the hot path. */
+/** The worker's counters for /metrics, made when they are asked for: nothing is paid on the hot path. */
 
+import type { MetricsFormat } from "@quorate/common";
 import type { Pool } from "../backend/pool.ts";
 import { fingerprintName, type Query } from "../backend/query.ts";
 import type { NodeUse } from "../budget/node-limits.ts";
@@ -15,8 +16,8 @@ const shardLabel = (shard: string | undefined): Sample["labels"] => (shard === u
 const prefix = "quorate_gateway_";
 const latencyMetric = "quorate_gateway_request_seconds";
 
-export const metricsText = (worker: AdminHost): string =>
-  renderMetrics(prefix, { worker: worker.options.workerId }, (add) => {
+export const metricsText = (worker: AdminHost, format: MetricsFormat = "prometheus"): string =>
+  renderMetrics(format, prefix, { worker: worker.options.workerId }, (add) => {
     for (const addSome of [addCounts, addShards, addPools, addQueries, addSpans, addLatency]) {
       addSome(worker, add);
     }
@@ -196,13 +197,16 @@ function addLatency(worker: AdminHost, add: AddMetric): void {
 }
 
 /** Shares of servers' connections; the same for all workers. */
-export function leaseMetrics(nodes: readonly (NodeUse & { readonly shard?: string | undefined })[]): string {
+export function leaseMetrics(
+  nodes: readonly (NodeUse & { readonly shard?: string | undefined })[],
+  format: MetricsFormat,
+): string {
   const gauges = [
     ["lease_connections", "Connections to a node that this gateway may have.", "limit"],
     ["lease_used", "Connections to a node that are open or being opened.", "open"],
     ["lease_wanted", "Connections to a node that there is use for.", "wants"],
   ] as const;
-  return renderMetrics(prefix, {}, (add) => {
+  return renderMetrics(format, prefix, {}, (add) => {
     for (const [name, help, field] of gauges) {
       const samples = nodes.map((each) => ({
         labels: { node: each.node, ...shardLabel(each.shard) },

@@ -1,5 +1,6 @@
 /** What operators see of a fleet. Metrics name no tenant, so their number is fixed; the console has the details. */
 
+import type { MetricsFormat } from "@quorate/common";
 import { answerCommand } from "../admin/commands.ts";
 import { one, renderMetrics } from "../stats/metrics-text.ts";
 import type { Answered } from "../stats/table.ts";
@@ -12,7 +13,10 @@ const waitingOf = ({ worker }: OpenTenant): number =>
   [...worker.pools.values()].reduce((sum, pool) => sum + pool.waitingCount, 0);
 const leaderOf = ({ worker }: OpenTenant): string | null => worker.options.leaders.view.leader?.node ?? null;
 
-export function fleetMetrics({ follower, open, pendingLogins, rounds, clients, totals }: Fleet): string {
+export function fleetMetrics(
+  { follower, open, pendingLogins, rounds, clients, totals }: Fleet,
+  format: MetricsFormat,
+): string {
   const sum = (of: (tenant: OpenTenant) => number) =>
     [...open.values()].reduce((all, each) => all + of(each), 0);
   const rows: [string, string, number][] = [
@@ -39,7 +43,7 @@ export function fleetMetrics({ follower, open, pendingLogins, rounds, clients, t
     ["refused_wakes_total", "Logins that were held for too long.", pendingLogins.refused.wakes],
     ["refused_clients_total", "Logins beyond a limit of clients.", pendingLogins.refused.clients],
   ];
-  return renderMetrics("quorate_gateway_fleet_", {}, (add) => {
+  return renderMetrics(format, "quorate_gateway_fleet_", {}, (add) => {
     for (const [name, help, value] of rows) {
       add(name, name.endsWith("_total") ? "counter" : "gauge", help, one(value));
     }

@@ -7,7 +7,7 @@ export function withFleet(home: Workers, fleet: Fleet): Workers {
   return {
     ...home,
     serves: () => fleet.follower.map.position.fleet !== "",
-    metrics: async () => (await home.metrics()) + fleetMetrics(fleet),
+    metrics: async (format) => (await home.metrics(format)) + fleetMetrics(fleet, format),
     reconfigure(config, files) {
       home.reconfigure(config, files);
       fleet.reconfigure(files);

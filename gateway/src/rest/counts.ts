@@ -1,4 +1,5 @@
 /** The metrics of REST, in memory that all of its threads share. */
+import type { MetricsFormat } from "@quorate/common";
 import { one, renderMetrics } from "../stats/metrics-text.ts";
 
 const edgesMs = [1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 10_000, Number.POSITIVE_INFINITY];
@@ -33,13 +34,13 @@ export class Counts {
     Atomics.add(this.#values, sumAt, BigInt(Math.round(ms * 1_000)));
   }
 
-  text(): string {
+  text(format: MetricsFormat): string {
     const values = Array.from(this.#values, Number);
     const upTo = (bucket: number) => values.slice(bucketsAt, bucketsAt + bucket + 1).reduce((a, b) => a + b);
     const statuses = values
       .slice(0, bucketsAt)
       .flatMap((value, status) => (value ? { labels: { status }, value } : []));
-    return renderMetrics("quorate_gateway_rest_", {}, (add) => {
+    return renderMetrics(format, "quorate_gateway_rest_", {}, (add) => {
       add("requests_total", "counter", "Requests over HTTP. 499: the client left first.", statuses);
       add("request_seconds", "histogram", "From a request's headers to its answer.", [
         ...edgesMs.map((ms, at) => ({

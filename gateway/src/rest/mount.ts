@@ -7,7 +7,7 @@ import { closeSync } from "node:fs";
 import { createServer } from "node:net";
 import { isDeepStrictEqual } from "node:util";
 import { Worker as Thread } from "node:worker_threads";
-import { type Logger, messageOf } from "@quorate/common";
+import { type Logger, type MetricsFormat, messageOf } from "@quorate/common";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { Config } from "../config/config.ts";
 import type { ConfigFiles } from "../config/config-files.ts";
@@ -73,8 +73,8 @@ export class RestMount {
     return this.#socket === undefined ? [] : [this.#socket];
   }
 
-  metrics(): string {
-    return this.#wanted === undefined ? "" : this.#counts.text();
+  metrics(format: MetricsFormat): string {
+    return this.#wanted === undefined ? "" : this.#counts.text(format);
   }
 
   /** Never fails: clients of SQL are served also while REST can't be. */

@@ -1,5 +1,6 @@
 /** What the main thread and the threads of the workers say to each other. */
 
+import type { MetricsFormat } from "@quorate/common";
 import type { NodeSlots } from "../budget/node-limits.ts";
 import type { Parcel } from "../cluster/departures.ts";
 import type { Orders } from "../cluster/orders.ts";
@@ -60,7 +61,7 @@ export type ToThread =
   | { readonly kind: "command"; readonly id: number; readonly words: readonly string[] }
   /** Those of the process before this one. */
   | { readonly kind: "orders"; readonly orders: Orders }
-  | { readonly kind: "metrics"; readonly id: number }
+  | { readonly kind: "metrics"; readonly id: number; readonly format: MetricsFormat }
   /** What came of a command that this thread's console gave. */
   | { readonly kind: "result"; readonly id: number; readonly answer: Answered }
   | { readonly kind: Ending }

@@ -150,7 +150,7 @@ port.on("message", (message: ToThread) => {
       worker.options.transport.turn(() => worker.obey(message.orders));
       return;
     case "metrics":
-      say({ kind: "answer", id: message.id, answer: { metrics: metricsText(worker) } });
+      say({ kind: "answer", id: message.id, answer: { metrics: metricsText(worker, message.format) } });
       return;
     case "result": {
       const resolve = asked.get(message.id);

@@ -5,7 +5,7 @@
 import { closeSync } from "node:fs";
 import path from "node:path";
 import { Worker as Thread } from "node:worker_threads";
-import type { Logger } from "@quorate/common";
+import type { Logger, MetricsFormat } from "@quorate/common";
 import { mergeMetrics, mergeTables, type Part } from "../admin/merge.ts";
 import { Bans, changeBans } from "../backend/bans.ts";
 import { Pauses } from "../backend/pauses.ts";
@@ -314,8 +314,8 @@ export class WorkerPool {
     }
   }
 
-  async metrics(): Promise<string> {
-    const answers = await this.#askAll((id) => ({ kind: "metrics", id }));
+  async metrics(format: MetricsFormat): Promise<string> {
+    const answers = await this.#askAll((id) => ({ kind: "metrics", id, format }));
     return mergeMetrics(answers.flatMap((each) => ("metrics" in each ? [each.metrics] : [])));
   }
 

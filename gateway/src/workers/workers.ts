@@ -1,5 +1,6 @@
 /** What a gateway process needs of its workers, whether that is one on the main thread or several on their own threads. */
 
+import type { MetricsFormat } from "@quorate/common";
 import type { Parcel, Pass } from "../cluster/departures.ts";
 import type { Orders } from "../cluster/orders.ts";
 import type { Config } from "../config/config.ts";
@@ -12,7 +13,7 @@ export type Workers = {
   serves?(): boolean;
   readonly port: number;
   readonly readPort: number | undefined;
-  metrics(): string | Promise<string>;
+  metrics(format: MetricsFormat): string | Promise<string>;
   reconfigure(config: Config, files: ConfigFiles): void;
   /** Shares of servers' connections have changed. */
   limitsChanged(): void;

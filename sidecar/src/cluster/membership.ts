@@ -24,6 +24,7 @@ import { isLeftBehind, memberOf, type Policy, replayDelayOf } from "@quorate/con
 import { makeOrchestrator } from "@quorate/orchestrator/run.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
+import type { Registry } from "prom-client";
 import { z } from "zod";
 import type { SettingsFollower } from "../backup/settings-follower.ts";
 import { LeadershipManager } from "../leadership/leadership-manager.ts";
@@ -116,8 +117,10 @@ export class Membership implements Part {
     return this.#running;
   }
 
-  async metrics(): Promise<string> {
-    return (await this.#running?.metrics.render(this.#running.orchestrator.observation)) ?? "";
+  metrics(): Registry[] {
+    return this.#running === undefined
+      ? []
+      : [this.#running.metrics.of(this.#running.orchestrator.observation)];
   }
 
   /** `quorate status` shows these. */

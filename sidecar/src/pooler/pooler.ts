@@ -16,6 +16,7 @@ import {
   killLeftover,
   type Logger,
   livePid,
+  type MetricsFormat,
   runningRelease,
   sendSignal,
   watchTlsFiles,
@@ -30,7 +31,13 @@ import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { TwinState } from "@quorate/config/twin.ts";
 import type { NodeStatus } from "@quorate/proto";
-import { type FromGateway, fromGatewaySchema, type ToGateway } from "@quorate/proto/gateway-parent.ts";
+import {
+  type FromGateway,
+  fromGatewaySchema,
+  type GatewayMetrics,
+  noGatewayMetrics,
+  type ToGateway,
+} from "@quorate/proto/gateway-parent.ts";
 import { bindPasswordOf } from "../logins/recorded-logins.ts";
 import type { EndReason, Part } from "../part.ts";
 import {
@@ -85,7 +92,7 @@ export class Pooler implements Part {
   readonly #options: PoolerOptions;
   readonly #files: PoolerFiles;
   readonly #child: ChildRunner;
-  readonly #asked = new Map<number, (text: string) => void>();
+  readonly #asked = new Map<number, (metrics: GatewayMetrics) => void>();
   readonly #ticker = new Ticker(pollIntervalMs, () => this.#reconfigure());
   #endTlsWatch: (() => void) | undefined;
   #isStopped = false;
@@ -310,7 +317,7 @@ export class Pooler implements Part {
     }
     const message: FromGateway = parsed.data;
     if (message.kind === "metrics") {
-      this.#asked.get(message.id)?.(message.text);
+      this.#asked.get(message.id)?.(message);
     } else if (message.kind === "servesShards") {
       this.#pidWithShards = this.pid;
     } else {
@@ -322,19 +329,19 @@ export class Pooler implements Part {
   }
 
   /** Returns the gateway's metrics for the sidecar's own /metrics, or an empty text if it doesn't answer. */
-  metrics(): Promise<string> {
+  metrics(accepted: MetricsFormat = "prometheus"): Promise<GatewayMetrics> {
     const id = this.#nextId++;
-    const question: ToGateway = { kind: "metrics", id };
+    const question: ToGateway = { kind: "metrics", id, accepted };
     return new Promise((resolve) => {
-      const timer = setTimeout(() => answer(""), metricsTimeoutMs);
-      const answer = (text: string): void => {
+      const timer = setTimeout(() => answer(noGatewayMetrics), metricsTimeoutMs);
+      const answer = (metrics: GatewayMetrics): void => {
         clearTimeout(timer);
         this.#asked.delete(id);
-        resolve(text);
+        resolve(metrics);
       };
       this.#asked.set(id, answer);
       if (!this.#child.say(question)) {
-        answer("");
+        answer(noGatewayMetrics);
       }
     });
   }
