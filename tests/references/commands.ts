@@ -16,6 +16,19 @@ const otherNames: Readonly<Record<string, readonly [of: string, text: string]>> 
     "run the checks of --dry-run, without showing the steps, and exit with code 1 if something blocks the import",
   ],
   "fleet psql": ["psql", "this command with --superuser --tenant DATABASE, which wakes the database first"],
+  "fleet suspend": [
+    "cluster suspend",
+    "the same for a fleet's database, but only once: afterwards, its usual idle time applies again",
+  ],
+  "fleet resume": ["cluster resume", 'wake a fleet\'s database, without taking back a "cluster suspend"'],
+  "node restart": [
+    "cluster restart",
+    "restart one node at once, also while other nodes are down or the switchover fails, so writes may have to wait for it",
+  ],
+  "web status": [
+    "status",
+    "show the web page's overview instead, with a login link (--link=URL) in place of a certificate. It also takes --watch",
+  ],
 };
 
 /** An option or an argument. */
