@@ -1,15 +1,6 @@
 #!/bin/sh
 # The image's HEALTHCHECK: 0 for a working leader or a streaming follower. openssl starts much faster than Node.
 # The certificate isn't verified: the request stays on this machine and holds no secret.
-dir=${QUORATE_DIR:-/var/lib/quorate/node}
-if [ -e "${dir%/*}/sidecar.json" ] && [ ! -e "$dir/sidecar.json" ]; then
-  # A volume of the first release's image. Only this file knows the port, and whether it has TLS.
-  exec node --input-type=commonjs --eval '
-    const { listen, host = "127.0.0.1", ports, tls } = require(process.argv[1]);
-    const where = { host: listen ?? host, port: ports.http, path: "/ready", rejectUnauthorized: false };
-    require(tls ? "https" : "http").get(where, ({ statusCode }) => process.exit(statusCode === 200 ? 0 : 1));
-  ' "${dir%/*}/sidecar.json"
-fi
 port=$((${QUORATE_PORT:-5432} + 4))
 # A node that listens on "localhost" may have either address.
 for address in "127.0.0.1:$port" "[::1]:$port"; do

@@ -2,12 +2,6 @@
 # /usr/bin/quorate. It becomes the program, so signals reach that directly.
 root=/opt/quorate
 
-# The first release's image ran a sidecar, by default with the node in the root of its volume.
-first="${QUORATE_DIR:+${QUORATE_DIR%/*}/sidecar.json}"
-if [ "$*" = "node run" ] && [ -e "$first" ] && [ ! -e "$QUORATE_DIR/sidecar.json" ]; then
-  set -- sidecar --config "$first"
-fi
-
 # The same programs as in cli/bin/quorate.js.
 case "${1:-}" in
   gateway) main=gateway/src/main.ts; shift ;;

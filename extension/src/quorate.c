@@ -151,6 +151,7 @@ quorate_wake_control(void)
 		SetLatch(latch);
 }
 
+/* PEER(0.4): Both hooks for notes go with patch 0094. */
 static bool
 write_no_note(XLogRecPtr start, StringInfo note)
 {

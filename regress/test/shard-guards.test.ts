@@ -282,7 +282,7 @@ test("guards of a shard", async (t) => {
   await t.test("definitions that a shard can't enforce", async (t) => {
     const policy = "create policy p on orders using";
     const cases: Case[] = [
-      // Only a gateway of this release can compare its rows with those of other shards.
+      // Only a gateway can compare its rows with those of other shards.
       ["create unique index on orders (id)", "0A000"],
       ["create unique index on orders (id) include (customer)", "0A000"],
       ["create unique index on orders (id, customer)", "ok"],

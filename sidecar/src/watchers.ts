@@ -70,7 +70,7 @@ export class Watchers {
     return this.#watchers.size;
   }
 
-  /** The gateways that watch this node. */
+  /** The gateways that watch this node. PEER(0.4): Its commands refuse a list without `answers`. */
   get gateways(): WatchingGateway[] {
     return [...this.#watchers.values()].flatMap(({ request: { answersAs } }) =>
       answersAs ? [{ name: answersAs, answers: true }] : [],

@@ -46,7 +46,6 @@ BEGIN
 	END IF;
 	PERFORM quorate.convert_table(target);
 	PERFORM quorate.make_logged(target);
-	DELETE FROM quorate.copied_guards g WHERE g.relation = target;
 	-- Its valid foreign keys are validated again in a new place, and may be near there.
 	DELETE FROM quorate.far_keys f WHERE target IN (f.relation, f.parent) AND r.key_name IS DISTINCT FROM coalesce(key_name, '')
 		AND NOT EXISTS (SELECT FROM pg_constraint c WHERE (c.conrelid, c.confrelid, c.conkey) = (f.relation, f.parent, f.columns) AND NOT c.convalidated);

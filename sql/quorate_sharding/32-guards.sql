@@ -35,9 +35,6 @@ CREATE VIEW quorate.guard_constraints AS
 	WHERE c.contypid = 0 AND c.conname = 'quorate_here' AND c.conbin::text ~
 		format('^[{]FUNCEXPR :funcid %s [^{]*[{]VAR :varno 1 :varattno -6 [^{]*[{]VAR [^{]*$', 'quorate.here(oid, anyelement)'::regprocedure::oid);
 
--- Tables that got such a constraint by LIKE, and need no guard.  The digest still lists it, as that of version 1.0 does.
-CREATE TABLE quorate.copied_guards (relation regclass PRIMARY KEY, key smallint NOT NULL);
-
 CREATE FUNCTION quorate.has_guard(relation regclass, key smallint) RETURNS boolean
 LANGUAGE SQL STABLE
 RETURN EXISTS (SELECT FROM quorate.guards g WHERE g.relation = has_guard.relation AND g.key = has_guard.key)
@@ -68,7 +65,6 @@ AS $$
 DECLARE
 	r record;
 BEGIN
-	DELETE FROM quorate.copied_guards g WHERE g.relation = ANY (scope) AND NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = g.relation);
 	FOR r IN
 		SELECT g.relation FROM quorate.guards g
 		WHERE g.relation = ANY (scope) AND g.key IS DISTINCT FROM (SELECT w.key FROM quorate.wanted_guards w WHERE w.relation = g.relation)
@@ -152,10 +148,6 @@ BEGIN
 		PERFORM quorate.unguarded(format('LOCK %s', target));
 		family := ARRAY(
 			WITH RECURSIVE f (member) AS (SELECT target::oid UNION SELECT i.inhrelid FROM f JOIN pg_inherits i ON i.inhparent = f.member) TABLE f);
-		INSERT INTO quorate.copied_guards
-		SELECT c.relation, c.key FROM quorate.guard_constraints c
-		WHERE c.relation = ANY (family) AND NOT EXISTS (SELECT FROM quorate.wanted_guards w WHERE w.relation = c.relation)
-		ON CONFLICT DO NOTHING;
 		PERFORM quorate.unguarded(format('ALTER TABLE %s DROP CONSTRAINT IF EXISTS quorate_here', target));
 		PERFORM quorate.update_guards(family);
 	END IF;

@@ -155,7 +155,7 @@ BEGIN
 
 	RETURN QUERY
 	SELECT '42P16', format('%s follows %s, and needs its foreign key to that table', t.relation, t.parent), NULL::text,
-		'Drop it through a gateway, when all shards have this release. Or add it again in the same transaction, '
+		'Drop it through a gateway. Or add it again in the same transaction, '
 			'or first give the table another place with "quorate move".'
 	FROM quorate.without_parent(scope) t;
 
@@ -178,7 +178,7 @@ AS $$
 DECLARE
 	r record;
 BEGIN
-	-- A gateway plans the rules of a view that reads sharded tables, and one of an earlier release refuses to write that view.
+	-- A gateway plans the rules of a view that reads sharded tables, so those are allowed.
 	FOR r IN
 		SELECT w.rulename, w.ev_class::regclass AS owner, t.*
 		FROM pg_rewrite w, quorate.user_relation(w.ev_class) u, LATERAL (

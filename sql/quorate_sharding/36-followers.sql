@@ -121,18 +121,6 @@ BEGIN ATOMIC
 	WHERE (d.refclassid, d.refobjid, d.classid) = ('pg_class'::regclass, target, 'pg_constraint'::regclass) AND c.confrelid = target;
 END;
 
--- Of these tables and their parents: those that follow by a column that may be null, and have such a foreign key.
--- They are no longer refused.  The function stays because release 0.2 has it.
-CREATE FUNCTION quorate.nullable_obstacles(scope oid[]) RETURNS TABLE (relation regclass, column_name name, foreign_key name)
-LANGUAGE SQL STABLE
-BEGIN ATOMIC
-	SELECT n.relation, n.attname, l FROM (
-		SELECT t.relation, t.follows, a.attname
-		FROM (SELECT unnest(scope) UNION SELECT c.confrelid FROM pg_constraint c WHERE c.conrelid = ANY (scope)) s (id)
-		JOIN quorate.tables t ON t.relation = s.id JOIN pg_attribute a ON a.attrelid = t.relation AND a.attnum = t.follows
-		WHERE NOT a.attisdropped AND NOT quorate.is_never_null(a.attrelid, a.attnum) OFFSET 0) n, quorate.other_links(n.relation, n.follows) l;
-END;
-
 -- These tables, their partitions, and all that follow them.  Parents come before their followers.
 CREATE FUNCTION quorate.tables_below(tables oid[]) RETURNS oid[]
 LANGUAGE SQL STABLE

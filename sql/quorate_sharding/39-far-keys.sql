@@ -109,10 +109,7 @@ DECLARE
 				OR quorate.is_link(c, coalesce(f.key, 0::smallint), coalesce(t.key, 0::smallint))
 					AND (f.follows IS NULL OR c.confrelid = c.conrelid OR quorate.is_never_null(c.conrelid, f.follows)))) IS NOT TRUE);
 BEGIN
-	-- The previous release lacks the setting and the function, and must not even plan a call of it.
-	IF keys = '{}' OR current_setting('quorate.auto_far_keys', true) IS NULL THEN
-		keys := '{}';
-	ELSIF NOT quorate.may_become_far() THEN
+	IF NOT quorate.may_become_far() THEN
 		keys := '{}';
 	END IF;
 	IF keys = '{}' AND NOT EXISTS (SELECT FROM quorate.far_keys) THEN

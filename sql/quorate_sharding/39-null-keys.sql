@@ -79,7 +79,7 @@ BEGIN
 		IF NOT quorate.deal_again(r.relation) THEN
 			RAISE feature_not_supported USING MESSAGE = format('cannot move the rows of %s that have no parent to one shard', r.relation),
 				DETAIL = 'They must be there once another foreign key links their table to a sharded one.',
-				HINT = 'Add that foreign key in a statement of its own, through a gateway of this release.';
+				HINT = 'Add that foreign key in a statement of its own, through a gateway.';
 		END IF;
 	END LOOP;
 END

@@ -82,7 +82,7 @@ DECLARE
 BEGIN
 	IF NOT quorate.take_along(lost) THEN
 		RAISE feature_not_supported USING MESSAGE = format('%s loses its parent, but this statement cannot move its rows', lost[1]::regclass),
-			HINT = 'Use ALTER TABLE or DROP TABLE, through a gateway of this release. Or first give it another place with "quorate move".';
+			HINT = 'Use ALTER TABLE or DROP TABLE, through a gateway. Or first give it another place with "quorate move".';
 	END IF;
 	-- Each round places one table, and none needs a second.
 	FOR round IN 1..cardinality(moving) LOOP

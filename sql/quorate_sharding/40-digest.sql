@@ -8,16 +8,10 @@ BEGIN ATOMIC
 			FROM pg_type t WHERE t.oid = ANY (ARRAY[c.reltype, (SELECT e.typarray FROM pg_type e WHERE e.oid = c.reltype)])
 		UNION ALL SELECT (c.reltype, a.attnum, a.attname, a.atttypid, a.atttypmod, a.attnotnull, a.atthasdef, a.attidentity)::text
 			FROM pg_attribute a WHERE a.attrelid = c.oid AND c.reltype <> 0 AND a.attnum > 0 AND NOT a.attisdropped
+		-- Each shard drops "quorate_here" by itself, in quorate.convert_table().
 		UNION ALL SELECT (k.conrelid::regclass, k.contypid, k.conname, k.contype, k.conkey)::text
-			FROM pg_constraint k WHERE k.conrelid = c.oid
+			FROM pg_constraint k WHERE k.conrelid = c.oid AND k.conname <> 'quorate_here'
 		UNION ALL SELECT ('far'::text, k.relation, k.columns)::text FROM quorate.far_keys k WHERE k.relation = c.oid
-		-- The constraint that the table would have in version 1.0.
-		UNION ALL SELECT (c.oid::regclass, 0, 'quorate_here'::text, 'c'::text, ARRAY[-6, a.attnum])::text
-			FROM pg_attribute a
-			WHERE a.attrelid = c.oid AND NOT a.attisdropped AND a.attnum = coalesce(
-					(SELECT w.key FROM quorate.wanted_guards w WHERE w.relation = c.oid),
-					(SELECT g.key FROM quorate.copied_guards g WHERE g.relation = c.oid))
-				AND NOT EXISTS (SELECT FROM pg_constraint k WHERE k.conrelid = c.oid AND k.contypid = 0 AND k.conname = 'quorate_here')
 		OFFSET 0) l (line)
 	WHERE c.oid = ANY (scope);
 END;
@@ -51,7 +45,7 @@ BEGIN ATOMIC
 		FROM pg_proc p JOIN quorate.user_schemas n ON n.oid = p.pronamespace;
 END;
 
--- Equal on all shards, also if some have version 1.0.
+-- Equal on all shards.
 CREATE FUNCTION quorate.definitions() RETURNS SETOF text
 LANGUAGE SQL STABLE
 BEGIN ATOMIC

@@ -219,7 +219,7 @@ BEGIN
 END
 $$;
 
--- The same for all relations.  The previous release calls it after each statement.
+-- The same for all relations.
 CREATE FUNCTION quorate.check_definitions(created oid[]) RETURNS void
 LANGUAGE SQL
 BEGIN ATOMIC

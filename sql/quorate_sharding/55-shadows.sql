@@ -146,7 +146,6 @@ BEGIN
 		PERFORM quorate.convert_table(c.relation) FROM quorate.guard_constraints c WHERE c.relation = ANY (tables) AND NOT c.is_inherited;
 		EXIT WHEN NOT FOUND;
 	END LOOP;
-	DELETE FROM quorate.copied_guards g WHERE g.relation = ANY (tables);
 	PERFORM quorate.update_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id));
 	PERFORM quorate.update_null_guards(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id), true);
 END
@@ -170,11 +169,10 @@ DECLARE
 	-- These keep their files, because this transaction has moved their rows (services/materializer/src/shards/carry.ts).
 	carried oid[] := nullif(current_setting('quorate_stream.carried', true), '');
 BEGIN
-	-- An earlier release would take the few rows of such a shadow for the whole table.  Only home's plan is kept up to date.
+	-- Otherwise the few rows of such a shadow would replace the whole table.  Only home's plan is kept up to date.
 	IF carried IS NULL AND EXISTS (
 		SELECT FROM quorate.moves m, quorate.shard h WHERE m.id = switch_tables.id AND m.plan->'carried' <> '[]' AND h.name = h.home) THEN
-		RAISE object_not_in_prerequisite_state
-		USING MESSAGE = 'a later release has begun this reshard, so this one cannot switch it: cancel or complete the workflow';
+		RAISE object_not_in_prerequisite_state USING MESSAGE = 'the rows that change their shard have not been carried, so the reshard cannot switch';
 	END IF;
 	PERFORM quorate.refuse(ARRAY(SELECT o FROM quorate.replication_obstacles(ARRAY(SELECT h.relation FROM quorate.held h WHERE h.move = id),
 		NOT EXISTS (SELECT FROM quorate.held h WHERE h.move = id AND h.places->'new' ? 'alter')) o));

@@ -16,29 +16,8 @@ BEGIN
 END
 $$;
 
+-- See extension/src/sharding/transaction/decisions.c.
 CREATE FUNCTION quorate.decide(id text, begun_ms bigint, participants text[], proof text DEFAULT NULL) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-AS $$
-DECLARE
-	was_read_only boolean;
-BEGIN
-	PERFORM quorate.check_proof(id, proof);
-	was_read_only := quorate.write_again();
-	INSERT INTO quorate.decisions VALUES (id, begun_ms, 'committed', participants);
-	IF was_read_only THEN
-		PERFORM set_config('transaction_read_only', 'on', true);
-	END IF;
-	-- After the insert: it may have succeeded only because "aborted" was just removed.
-	IF begun_ms < quorate.kept_since() THEN
-		RAISE transaction_rollback USING MESSAGE = format('transaction %s is too old to be decided', id);
-	END IF;
-	-- A resolver waits for this row, so a gateway that hangs must not keep it.
-	PERFORM set_config('idle_in_transaction_session_timeout', '10s', true);
-END
-$$;
-
--- The planner puts it in the place of quorate.decide(), which the previous release needs as it is.  Keep them alike.
-CREATE FUNCTION quorate.record_decision(id text, begun_ms bigint, participants text[], proof text DEFAULT NULL) RETURNS void
 LANGUAGE C AS 'MODULE_PATHNAME', 'quorate_sql_record_decision';
 
 -- 'committed', 'aborted', 'unknown', or null if there is no decision yet.

@@ -62,7 +62,7 @@ LANGUAGE SQL STABLE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_tem
 RETURN EXISTS (SELECT FROM quorate.tables t JOIN pg_sequence s ON s.seqrelid = t.relation WHERE t.relation = sequence);
 
 -- An ordered sequence has a row in quorate.tables, which says what holds for every sequence: it is single, at home.
--- So the choice goes with the map to a new shard and through a major upgrade, and earlier releases can read that map.
+-- So the choice goes with the map to a new shard and through a major upgrade.
 CREATE FUNCTION quorate.set_ordered(target regclass, ordered boolean) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 AS $$

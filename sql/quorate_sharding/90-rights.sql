@@ -30,7 +30,7 @@ GRANT EXECUTE ON FUNCTION
 	quorate.stand_in, quorate.has_blocks, quorate.drop_blocks, quorate.find_parents,
 	quorate.find_parent, quorate.takes_follower, quorate.is_first, quorate.note_indexes, quorate.retire_index,
 	quorate.drawn_uuid, quorate.probe, quorate.answer_probes, quorate.probe_postponed, quorate.finish_index,
-	quorate.watch_copied_row, quorate.open_line, quorate.call_on_line, quorate.record_decision,
+	quorate.watch_copied_row, quorate.open_line, quorate.call_on_line,
 	quorate.far_foreign_key, quorate.far_foreign_keys, quorate.far_step,
 	quorate.shared_pg_current_xact_id, quorate.shared_pg_current_xact_id_if_assigned,
 	quorate.shared_txid_current, quorate.shared_txid_current_if_assigned,

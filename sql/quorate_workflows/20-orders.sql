@@ -41,7 +41,7 @@ BEGIN
 	IF NOT FOUND THEN
 		RAISE undefined_object USING MESSAGE = format('there is no workflow "%s"', name);
 	END IF;
-	-- Frozen text: earlier releases read it (docs/errors-in-code.md).
+	-- Frozen text: the last clause is removed where it is quoted (docs/internals/errors-in-code.md).
 	not_following := format('it is still %s: wait until it follows', w.state);
 	refusal := CASE
 		WHEN w.state IN ('complete', 'cancelled') THEN 'it is ' || w.state

@@ -103,7 +103,6 @@ rewrite_for_shard(Query *query, const char *text)
 	(void) shard_substitute_calls((Node *) query);
 	shard_redirect_sizes(query);
 	shard_redirect_statistics(query);
-	shard_redirect_decision(query);
 	query = shard_with_stand_ins(query, text);
 	shard_redirect_notify(query, text);
 	return query;

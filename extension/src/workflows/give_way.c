@@ -163,8 +163,7 @@ replaces_files(Node *node)
 
 /*
  * No automatic move begins, and no shard is added for one, until this transaction
- * ends.  Returns false if nothing can give way here.  That includes versions of
- * the extension's SQL before 1.2.
+ * ends.  Returns false if nothing can give way here.
  */
 static bool
 keep_growth_out(void)

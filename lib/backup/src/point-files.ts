@@ -181,7 +181,7 @@ export function timelineAt({ segments }: Point, shard: string): number | undefin
   return segment === undefined ? undefined : timelineOf(segment);
 }
 
-/** As a node lists it. Earlier releases don't say whether it is abandoned. */
+/** As a node lists it. */
 type ListedBackup = {
   readonly label: string;
   readonly lsnStop: string;

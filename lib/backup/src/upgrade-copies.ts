@@ -5,8 +5,7 @@
 import type pg from "pg";
 import { backupErrors } from "./error-codes.ts";
 
-/** Version 1.0 of the extension lacks the column. */
-const stateSql = `select to_jsonb(s)->>'switched' as switched, (
+const stateSql = `select s.switched::text, (
     select c.oid::regclass::text from pg_namespace n join pg_roles r on r.oid = nspowner join pg_class c on relnamespace = n.oid
     where nspname ^@ 'quorate_import_' and rolsuper and relname = 'gate' limit 1) as gate
   from quorate.shard s`;

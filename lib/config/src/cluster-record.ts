@@ -80,7 +80,7 @@ export const recoverySchema = z.looseObject({
   knownTerm: z.int().optional(),
   /** If elections kept failing: the nodes whose logs the only founder must cover. */
   witnesses: z.array(z.string()).optional(),
-  /** The founder's log covers those of the witnesses. Release 0.3 would set `isChosen` without looking. */
+  /** The founder's log covers those of the witnesses. In a record that release 0.3 has stored, `isChosen` doesn't prove that. */
   isCompared: z.boolean().optional(),
   /** All founders have stored it. */
   isChosen: z.boolean().optional(),

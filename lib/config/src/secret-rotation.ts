@@ -1,6 +1,6 @@
 /**
  * The secrets that can be rotated, and their files. A secret's own file holds the value in use. The other values that
- * count during a rotation are in a file beside it, which earlier releases ignore.
+ * count during a rotation are in a file beside it.
  */
 import { statSync } from "node:fs";
 import { formats, readRotation, rotationFileOf, stamped, writeDurable } from "@quorate/common";

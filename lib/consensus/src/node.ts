@@ -401,7 +401,7 @@ const followingStates: ReadonlySet<ExtensionState> = new Set(["starting", "fence
 /**
  * If a sidecar died between the promise and the fence, Postgres still has an older grant: withdraw it now. A
  * restarted Postgres follows no leader. One that follows is told again: it reconnects only if what it says about
- * itself has changed (an older sidecar didn't name its life).
+ * itself has changed.
  */
 function onAttached(state: NodeState, attached: NodeEvent & { kind: "attached" }): NodeStep {
   const leadsTerm = leadingStates.has(attached.state) ? attached.term : noTerm;

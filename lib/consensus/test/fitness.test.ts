@@ -135,7 +135,7 @@ t.test("the newest log is fetched from a node that is behind, and no ex-leader g
     "elect n2",
     "it couldn't serve its log yet",
   );
-  t.equal(next({ n2: { ...lags(249), upMs: 0 }, n3: { upMs: 0 } }), "elect n3", "nodes of release 0.1");
+  t.equal(next({ n2: { ...lags(249), upMs: 0 }, n3: { upMs: 0 } }), "elect n3", "unless no node could");
   const exLeader = { inRecovery: false, ...lags(0) };
   t.equal(next({ n1: exLeader, n2: lags(249), n3: lags(249) }), "elect n2");
   const sick = { ...unable, ...lacks(100n) };

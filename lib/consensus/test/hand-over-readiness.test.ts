@@ -50,7 +50,7 @@ function run(at: (second: number) => Seen, { force = false, drainsFrom = 0 } = {
   throw new Error("it never ends");
 }
 
-t.test("an idle leader, and one of an older release, hand over at once", async (t) => {
+t.test("an idle leader, and one that tells no facts, hand over at once", async (t) => {
   t.has(
     run(() => ({})),
     { steps: "drain", second: 0 },

@@ -47,7 +47,7 @@ export type RecordChanges = Partial<
   }
 >;
 
-/** `isOneWay` is for the SQL functions, and `oneWay` for an import's mover, also that of an earlier release. */
+/** `isOneWay` is for the SQL functions, and `oneWay` for an import's mover. */
 const oneWayFields = { isOneWay: true, oneWay: true };
 
 const table = "quorate.workflow_records";

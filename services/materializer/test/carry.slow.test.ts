@@ -214,7 +214,7 @@ test("a row that the target has lost stops the switch, and leaves with --uncompa
   );
   await t.rejects(
     home.query("select quorate.switch_tables(id, 'new') from quorate.moves"),
-    /a later release has begun/,
+    /have not been carried/,
   );
   await carryOut(t, ["cancel"]);
 });

@@ -207,7 +207,7 @@ export class NodeTuning {
     return limitsForStart({ wanted: await this.wanted(), logged: await this.logged() });
   }
 
-  /** Returns the limits of the running Postgres. It must be asked for them if an earlier release has started it. */
+  /** Returns the limits of the running Postgres. It must be asked for them if its command line lacks them. */
   async running(): Promise<Limits> {
     const given = limitsInArguments(await this.#read("postmaster.opts"));
     if (Object.keys(given).length === limitNames.length) {

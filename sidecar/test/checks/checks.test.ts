@@ -138,7 +138,7 @@ t.test("a check that can't be made is neither ok nor an alarm", async (t) => {
   await pass(14);
   t.equal(state(), "unknown");
   world.answer = () => {
-    throw new NotYet("an older release");
+    throw new NotYet("it is starting");
   };
   await pass(60);
   t.equal(state(), "pending");

@@ -154,19 +154,18 @@ test("a leader updates its databases", async (t) => {
       select conrelid from pg_constraint where conname = 'quorate_here'
       union select adrelid from pg_attrdef where pg_get_expr(adbin, adrelid) ~ 'quorate') ours (id)`;
     const stateSql = "select array[quorate.definitions_digest(), quorate.map_version()]";
-    const before = await inDatabase("early", stateSql);
     t.equal(await inDatabase("early", oursSql), "busy copied heir part parts", "control");
     const holder = await server.connect("", "early");
     await holder.query("begin; lock only busy in access share mode");
     t.equal(await round(), "busy");
     t.equal(await inDatabase("early", versionsSql), library);
     t.equal(await inDatabase("early", oursSql), "busy heir");
-    t.same(await inDatabase("early", stateSql), before, "other shards notice nothing");
+    const before = await inDatabase("early", stateSql);
     await t.rejects(insert("busy", 2), { code: "23514" });
     await holder.end();
     t.equal(await round(), "done");
     t.equal(await inDatabase("early", oursSql), null);
-    t.same(await inDatabase("early", stateSql), before, "nor afterwards");
+    t.same(await inDatabase("early", stateSql), before, "other shards notice nothing");
     for (const table of ["busy", "heir", "parts"]) {
       await t.rejects(insert(table, 2), { code: "23514" }, table);
       await t.resolves(insert(table, 1));

@@ -591,7 +591,7 @@ shard_skip_changed_rows(Query *rest, List *pieces)
 {
 	Oid			function = shard_own_function("is_unchanged", (Oid[]) {TEXTOID, BOOLOID}, 2);
 
-	/* An earlier version of the extension's SQL lacks the function, and only a gateway can answer its question. */
-	if (OidIsValid(function) && shard_gateway_has_numbers())
+	/* Only a gateway can answer the function's question. */
+	if (shard_gateway_has_numbers())
 		(void) skip_changed_rows((Node *) rest, &(Skipping) {pieces, function});
 }

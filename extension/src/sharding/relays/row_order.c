@@ -209,7 +209,7 @@ sort_merged_rows(Query *merge, TargetEntry *target)
 	merge->sortClause = list_make1(sort);
 }
 
-/* Before a write is planned that runs on several shards.  The split is done, so its shape stays that of other releases. */
+/* Before a write is planned that runs on several shards.  The split is done. */
 void
 shard_number_source(Query *write)
 {

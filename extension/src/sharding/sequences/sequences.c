@@ -347,7 +347,7 @@ ask_home(Relation sequence, int64 count)
 		shard_refuse(ERRCODE_FEATURE_NOT_SUPPORTED,
 					 errmsg("this session cannot draw from the ordered sequence \"%s\" on shard \"%s\"",
 							RelationGetRelationName(sequence), NameStr(this_shard.name)),
-					 errhint("Connect through a gateway of this release."));
+					 errhint("Connect through a gateway."));
 	while (strcmp(answer = shard_ask_for_number("draw", question), "locked") == 0)
 	{
 		if (QuorumClock() >= deadline)

@@ -112,7 +112,7 @@ hidden_value(struct config_generic *setting)
 	return entry == NULL || value == NULL ? NULL : shard_stacked_value(setting, &value->val);
 }
 
-/* See gateway/src/shards/transactions/transactions.ts.  It is no argument, because an older shard must overlook it. */
+/* See gateway/src/shards/transactions/transactions.ts. */
 #define SETTERS_MARK	"/* quorate: with setters */"
 
 /* A SECURITY DEFINER function has set it, and the session's own role couldn't do the same on another shard. */
@@ -197,13 +197,13 @@ quorate_sql_as_parameter(PG_FUNCTION_ARGS)
 }
 
 /*
- * For quorate.decide().  A transaction may become read-only after it has
- * written, and must still record its decision.  True: it was read-only.
+ * For 48-feeds.sql.  A transaction may become read-only after it has
+ * written, and must still make its own records.  True: it was read-only.
  */
 Datum
 quorate_sql_write_again(PG_FUNCTION_ARGS)
 {
-	/* What decide() sets concerns no other shard. */
+	/* What the caller sets concerns no other shard. */
 	told_at = quorate_request_time();
 	if (!XactReadOnly || !TransactionIdIsValid(GetTopTransactionIdIfAny()))
 		PG_RETURN_BOOL(false);

@@ -402,21 +402,6 @@ shard_begin_statistics_question(char kind)
 }
 
 /*
- * The shard has no quorate.statistics() yet.  Before the upgrade these views described only home, so
- * a monitor's query must not begin to fail.  A view has dozens of counters, but warns only once.
- */
-static void
-warn_of_earlier_release(const char *shard)
-{
-	static TimestampTz warned_in = 0;
-
-	if (shard_is_first_in_request(&warned_in))
-		ereport(WARNING,
-				(errmsg("shards that have not been updated yet, such as \"%s\", are left out of these statistics", shard),
-				 errhint("Finish the upgrade. \"quorate status\" shows which updates are pending.")));
-}
-
-/*
  * Returns the answers of the shards, as gateway/src/shards/questions/statistics.ts has
  * packed them.  If the question is an action, such as a signal, a shard's error keeps its code.
  */
@@ -437,11 +422,6 @@ shard_ask_for_statistics(StringInfo question, bool is_action)
 		if (strlen(code) != 5)
 		{
 			answers = lappend(answers, answer);
-			continue;
-		}
-		if (strcmp(code, "42883") == 0)
-		{
-			warn_of_earlier_release(shard);
 			continue;
 		}
 		if (is_action)

@@ -38,7 +38,7 @@
 #include "sharding/state/state.h"
 #include "sharding/transaction/transaction.h"
 
-/* See gateway/src/shards/transactions/transactions.ts.  It is no argument, because an older shard must overlook it. */
+/* See gateway/src/shards/transactions/transactions.ts. */
 #define NO_DEPENDENTS_MARK	"/* quorate: no write depends on its rows */"
 
 PG_FUNCTION_INFO_V1(quorate_sql_confirm);

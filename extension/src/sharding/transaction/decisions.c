@@ -3,9 +3,7 @@
  * decisions.c
  *	  Record the decision of a distributed transaction, without SQL.
  *
- * quorate.decide() in sql/quorate_sharding/70-decisions.sql says what this does.
- * That function stays in PL/pgSQL, because the previous release's library must
- * be able to run it.  The planner puts this one in its place.
+ * This is quorate.decide(), which sql/README.md describes.
  *
  * Runs in client backends of a shard.  Locks: RowExclusiveLock on
  * quorate.decisions until the commit, which a common restore point waits for.
@@ -18,15 +16,12 @@
 #include "access/table.h"
 #include "access/xact.h"
 #include "catalog/indexing.h"
-#include "catalog/pg_proc.h"
-#include "catalog/pg_type.h"
 #include "miscadmin.h"
 #include "utils/array.h"
 #include "utils/builtins.h"
 #include "utils/guc.h"
 #include "utils/lsyscache.h"
 #include "utils/rel.h"
-#include "utils/syscache.h"
 
 #include "quorum/quorum.h"
 #include "sharding/catalog/catalog.h"
@@ -100,27 +95,4 @@ quorate_sql_record_decision(PG_FUNCTION_ARGS)
 	(void) set_config_option("idle_in_transaction_session_timeout", "10s", PGC_USERSET, PGC_S_SESSION,
 							 GUC_ACTION_LOCAL, true, 0, false);
 	PG_RETURN_VOID();
-}
-
-static Oid
-deciding_function(const char *name)
-{
-	Oid			types[] = {TEXTOID, INT8OID, TEXTARRAYOID, TEXTOID};
-
-	return GetSysCacheOid3(PROCNAMEARGSNSP, Anum_pg_proc_oid, CStringGetDatum(name),
-						   PointerGetDatum(buildoidvector(types, lengthof(types))), ObjectIdGetDatum(this_shard.schema));
-}
-
-/* Before a query is planned.  Only SELECT quorate.decide(...) changes. */
-void
-shard_redirect_decision(Query *query)
-{
-	FuncExpr   *call;
-
-	if (query->rtable != NIL || list_length(query->targetList) != 1)
-		return;
-	call = (FuncExpr *) linitial_node(TargetEntry, query->targetList)->expr;
-	if (!IsA(call, FuncExpr) || call->funcresulttype != VOIDOID || call->funcid != deciding_function("decide"))
-		return;
-	call->funcid = deciding_function("record_decision");
 }

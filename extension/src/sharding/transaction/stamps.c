@@ -88,7 +88,7 @@ typedef enum SharingMode
 	SHARING_NONE,
 	SHARING_IF_NEEDED,			/* shared, if its first query needs several shards */
 	SHARING_AT_ONCE,
-	SHARING_NEVER,				/* not before its first query.  An older gateway takes it for none. */
+	SHARING_NEVER,				/* not before its first query */
 } SharingMode;
 
 /* A second number in that notice has these bits. */

@@ -101,9 +101,6 @@ extern void shard_retract_opening(SubTransactionId aborted);
 /* clock.c */
 extern int64 shard_ceiling_for(int64 wanted);
 
-/* decisions.c */
-extern void shard_redirect_decision(Query *query);
-
 /* kept.c */
 extern bool shard_keeps_snapshots(void);
 extern void shard_expect_gathering(PlannedStmt *plan);

@@ -470,7 +470,7 @@ shard_check_concurrent_drop(DropStmt *statement)
 		ereport(ERROR,
 				(errcode(ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE),
 				 errmsg("gateways still rely on the unique index \"%s\"", get_rel_name(index)),
-				 errhint("Repeat the statement through a gateway of this release, or leave out CONCURRENTLY.")));
+				 errhint("Repeat the statement through a gateway, or leave out CONCURRENTLY.")));
 }
 
 /* (index), at home */

@@ -15,8 +15,7 @@
  * skip a row.  An index on a column that draws its value doesn't count.  If such a value
  * conflicts all the same, the shard of that row notices that it is still pending.
  *
- * planner/rounds.c does the same for a conflict target of plain columns.  That stays,
- * because shards of different releases must split a statement in the same way.
+ * planner/rounds.c does the same for a conflict target of plain columns.
  *
  * Runs in client backends of a shard.  Locks: AccessShareLock on the table's indexes.
  *

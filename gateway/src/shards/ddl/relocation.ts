@@ -111,7 +111,7 @@ export async function relocate(context: Moving): Promise<void> {
   await allOf(taking.map((member) => order(context, member, "C")));
 }
 
-/** Before a commit. A shard of the previous release doesn't report "parentless", and refuses to commit such a table. */
+/** Before a commit. */
 export async function placeParentless(context: Moving): Promise<void> {
   const { reports } = context.transactions.current as Transaction;
   if (!inOrder(context.names.map).every((shard) => reports.parentless.has(shard))) {

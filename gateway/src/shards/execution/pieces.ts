@@ -379,7 +379,7 @@ export class Round {
     return Math.max(...this.#streams.map(({ outcome }) => outcome?.repeats ?? 0));
   }
 
-  /** After `outcome`. Shards of different releases may not. */
+  /** After `outcome`: whether its kind is the same on all shards. */
   get agrees(): boolean {
     return new Set(this.#streams.map(({ outcome }) => outcome?.kind)).size === 1;
   }

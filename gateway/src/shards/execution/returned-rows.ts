@@ -7,7 +7,7 @@ import type { ShardSession } from "../connections/shard-session.ts";
 import type { End } from "./context.ts";
 import type { Reply } from "./reply.ts";
 
-/** Earlier releases held none of these rows, so more than this is no error. The client then gets them shard by shard. */
+/** More than this is no error, but the client then gets the rows shard by shard. */
 const maxHeldBytes = 32 * 1024 * 1024;
 
 export class ReturnedRows {

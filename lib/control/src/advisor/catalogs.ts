@@ -152,7 +152,7 @@ const placesSql = `select ${shortName("t.relation")} as name, case t.kind
     when 'sharded' then json_build_object('key', a.attname) when 'reference' then json_build_object('reference', true)
     else json_build_object('to', t.place) end as place
   from quorate.tables t
-  left join pg_attribute a on a.attrelid = t.relation and a.attnum = coalesce(t.key, (to_jsonb(t)->>'follows')::smallint)`;
+  left join pg_attribute a on a.attrelid = t.relation and a.attnum = coalesce(t.key, t.follows)`;
 
 type Table = Facts["tables"][number];
 type Member = Omit<Table, "partitions" | "place">;

@@ -59,7 +59,7 @@ export async function adoptOnlyShard(ask: Ask, cluster: string, identifier: stri
   }
   const name = pg.escapeLiteral(cluster);
   for (const database of databases) {
-    // Without its sums, the description of the relations is made again.
+    // Without its sums, the description of the relations is made again. A backup of 0.1 lacks that table until its update.
     await ask(
       `update quorate.shards set name = ${name}; update quorate.shard set name = ${name}, home = ${name};
        update quorate.tables set place = ${name} where place is not null; update quorate.schemas set place = ${name};

@@ -128,7 +128,7 @@ async function becomeShard(both: Both, shard: string): Promise<void> {
   await both.added.query("begin");
   await nameDerivedKeys(both);
   await orderKeyTriggers(both);
-  for (const table of ["shards", "tables", "functions", "schemas", "copied_guards", "far_keys"]) {
+  for (const table of ["shards", "tables", "functions", "schemas", "far_keys"]) {
     await copyRows(both, `quorate.${table}`);
   }
   // Home's transaction IDs mean nothing here.

@@ -59,21 +59,20 @@ export async function measure(
     watched ??= await watch(client, seconds);
     const own = watched.filter((each) => each.database === database);
     const [bytes] = await column(client, "select pg_database_size(current_database())");
-    let problem = own === undefined ? "its extensions must be updated to show the load" : null;
+    let problem: string | null = null;
     const sizes = await sampleSizes(client).catch((error: unknown) => {
       problem = `no sizes of keys: ${messageOf(error)}`;
       return [];
     });
     const perSecond = (of: keyof Omit<KeySample, "key">) =>
-      own === undefined ? null : own.reduce((sum, each) => sum + each[of], 0) / seconds;
-    const microseconds = perSecond("microseconds");
+      own.reduce((sum, each) => sum + each[of], 0) / seconds;
     loads.push({
       database,
       shard,
       bytes: Number(bytes),
       statementsPerSecond: perSecond("statements"),
-      busySessions: microseconds === null ? null : microseconds / 1e6,
-      keys: heaviestKeys(sizes, own ?? [], seconds),
+      busySessions: perSecond("microseconds") / 1e6,
+      keys: heaviestKeys(sizes, own, seconds),
       problem,
     });
   }

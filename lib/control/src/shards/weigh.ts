@@ -36,7 +36,7 @@ type Table = {
 /** pg_column_size() of a column fetches no TOAST value. A virtual column would run its owner's code. */
 const tablesSql = `select relation::text as name, key_type as type, bytes, "allBytes", pg_table_size(relation)::float8 as "tableBytes",
     (pg_relation_size(relation) / current_setting('block_size')::int)::float8 as pages,
-    (select quote_ident(attname) from pg_attribute where (attrelid, attnum) = (relation, coalesce(key, (to_jsonb(largest)->>'follows')::int2))) as "placing",
+    (select quote_ident(attname) from pg_attribute where (attrelid, attnum) = (relation, coalesce(key, largest.follows))) as "placing",
     key is null as follows,
     (select string_agg(format('coalesce(pg_column_size(%I), 0)', attname), ' + ') from pg_attribute
       where attrelid = relation and attnum > 0 and not attisdropped and attgenerated <> 'v') as "rowSize"

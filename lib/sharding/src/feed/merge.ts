@@ -293,7 +293,7 @@ export class Merge {
       if (alone === undefined || !mayBeAlone(alone)) {
         throw new BrokenFeed(
           `a TRUNCATE on shard ${(alone ?? first).member.log.shard} can't be matched with those of the other shards: ` +
-            "it may have come from a workflow, or through a gateway of an earlier release",
+            "it may have come from a workflow",
         );
       }
       done = [alone];
@@ -346,9 +346,7 @@ export class Merge {
     this.#base = BigInt(base);
     const position = positionOf(this.#base, this.#members);
     if (position < this.#position) {
-      throw new BrokenFeed(
-        'a shard has left the database, but not by "quorate shard remove" of this release',
-      );
+      throw new BrokenFeed('a shard has left the database, but not by "quorate shard remove"');
     }
     this.#position = position;
   }

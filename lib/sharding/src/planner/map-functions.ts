@@ -6,7 +6,7 @@ const changesMap =
 
 /** Gateways and sidecars call these, each on the right shard. */
 const internal =
-  /^(init_shard|lease_oids|decide|record_decision|settle|decision|wanted_blocks|take_block|add_block|draws|pieces|stage|deliver)$/;
+  /^(init_shard|lease_oids|decide|settle|decision|wanted_blocks|take_block|add_block|draws|pieces|stage|deliver)$/;
 
 /** `names`: of a function, with or without its schema. */
 export function readMapFunction(needs: Needs, names: readonly string[], searchPath: readonly string[]): void {

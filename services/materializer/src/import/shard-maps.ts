@@ -47,7 +47,7 @@ const placesSql = `select format('%I.%I', nspname, relname) || (kind, place, key
   union all select 'the function ' || (f.function, f.position)::text from quorate.functions f
   union all select 'the schema ' || (s.schema, s.place)::text from quorate.schemas s
   union all select 'the far foreign keys of ' || (tgrelid::regclass, count(*))::text from pg_trigger
-    where tgfoid = to_regproc('quorate.check_far') group by tgrelid
+    where tgfoid = 'quorate.check_far'::regproc group by tgrelid
   union all select 'the move ' || id from quorate.moves`;
 
 /** What the imports don't see. */

@@ -82,10 +82,7 @@ export async function makeShadows(
  * gateway would have the whole map built in the pause of the switch.
  */
 export async function describeAgain(home: pg.Client): Promise<void> {
-  const isKept =
-    (await home.query("select from to_regclass('quorate.described_sums') t where t is not null")).rowCount ===
-    1;
-  if (isKept && (await home.query("select from quorate.described_sums")).rowCount === 0) {
+  if ((await home.query("select from quorate.described_sums")).rowCount === 0) {
     await define(home, "select quorate.check_definitions('{}')");
   }
 }

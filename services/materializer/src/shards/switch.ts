@@ -87,15 +87,12 @@ async function markBarrier(all: readonly pg.Client[]): Promise<void> {
 async function shareAwaitedParents(sessions: readonly pg.Client[]): Promise<void> {
   const exported = await Promise.all(
     sessions.map(async (session) => {
-      const known = await session.query("select where to_regclass('quorate.awaited_parents') is not null");
-      const sql = "select quorate.export_awaited_parents()::text as records";
-      return known.rowCount === 0
-        ? []
-        : [{ session, records: String((await session.query(sql)).rows[0].records) }];
+      const { rows } = await session.query("select quorate.export_awaited_parents()::text as records");
+      return { session, records: String(rows[0].records) };
     }),
   );
-  for (const from of exported.flat().filter(({ records }) => records !== "[]")) {
-    const others = exported.flat().filter((each) => each !== from);
+  for (const from of exported.filter(({ records }) => records !== "[]")) {
+    const others = exported.filter((each) => each !== from);
     await Promise.all(
       others.map(({ session }) => session.query("select quorate.import_awaited_parents($1)", [from.records])),
     );

@@ -9,7 +9,6 @@ export const carryBugs = {
   "a restore doesn't finish a decided switch": /restore/,
   "the list shrinks before the comparison is forgotten": /uncompared/,
   "an earlier turn can shrink the list": /uncompared|misses|twice/,
-  "an earlier release switches carried tables": /misses/,
   "the limit of the pause doesn't end the carrying": /pause/,
 } as const;
 

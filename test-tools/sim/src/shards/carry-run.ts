@@ -261,7 +261,6 @@ class CarryRun {
 
   *#switch(turn: number): Steps {
     const [bug, from, to] = [this.#bug, this.#owner, otherOf(this.#owner)];
-    const isEarlierRelease = this.#random.chance(0.1);
     const early = this.#shards[to].stored.shadow;
     const open = { isFenced: false, deleted: bug === "the switch deletes before the pause" ? early : [] };
     this.#open = open;
@@ -269,17 +268,14 @@ class CarryRun {
     open.isFenced = true;
     yield;
     this.#follow();
-    const carries = this.#record.isCarried && !isEarlierRelease;
+    const carries = this.#record.isCarried;
     const found =
       bug === "rows are looked for before the streams have ended" ? early : this.#shards[to].stored.shadow;
     const leaving = this.#shards[from].stored.table.filter(
       (row) => moves(row) && found.some(({ id }) => id === row.id),
     );
     const isTooLong = carries && leaving.length > rowsInPause;
-    if (
-      (isTooLong && bug !== "the limit of the pause doesn't end the carrying") ||
-      (isEarlierRelease && this.#record.isCarried && bug !== "an earlier release switches carried tables")
-    ) {
+    if (isTooLong && bug !== "the limit of the pause doesn't end the carrying") {
       this.#open = undefined;
       return;
     }
