@@ -136,7 +136,7 @@ async function sqlObjects(): Promise<Entry[]> {
 /** The gateway gives a prefix to its metrics where it writes them. */
 function metrics(): string[] {
   const ofGateway = textsOf("gateway/src/**/*.ts").flatMap((text) => {
-    const prefix = /renderMetrics\("(\w+)"/.exec(text)?.[1] ?? "quorate_gateway_";
+    const prefix = /renderMetrics\(format, "(\w+)"/.exec(text)?.[1] ?? "quorate_gateway_";
     const short =
       /\b(?:AddMetric|renderMetrics)\b/.test(text) && text.match(/(?<=(?:add\(|\[)\s*")\w+(?=",\s*")/g);
     return (short || []).map((name) => prefix + name);
