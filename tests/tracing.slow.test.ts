@@ -1,6 +1,10 @@
 // needs: postgres
 /** Traces of real clusters, switched on as docs/tracing.md says. */
-import { poll } from "@quorate/common";
+import { once } from "node:events";
+import https from "node:https";
+import { text } from "node:stream/consumers";
+import { poll, readTlsFiles } from "@quorate/common";
+import { accessOf } from "@quorate/control/deployment/deployment.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import { ShardedCluster } from "@quorate/lab/clusters/sharded-cluster.ts";
 import { type Span, startCollector } from "@quorate/lab/collector.ts";
@@ -68,6 +72,34 @@ test("a slow follower and a failover can be seen", async (t) => {
   t.comment(shown(read.named(/held/)));
   await done(t, cluster, "tracing", "off");
   await switched(client, "off");
+});
+
+test("a node's /metrics has its gateway's exemplars, in OpenMetrics only", async (t) => {
+  const { url, newTrace } = await startCollector(t);
+  const cluster = await TestCluster.start(t, { nodes: 1 });
+  const { host, ports } = cluster.node("n1");
+  const { tls } = accessOf(cluster.open);
+  const scrape = async (accept: string): Promise<string> => {
+    const where = { host, port: ports.http, path: "/metrics", headers: { accept }, agent: false };
+    const [response] = await once(https.get({ ...where, ...(tls && readTlsFiles(tls)) }), "response");
+    return `${response.headers["content-type"]}\n${await text(response)}`;
+  };
+  const openMetrics = "application/openmetrics-text";
+  t.match(await scrape(openMetrics), /^text\/plain/, "without traces");
+
+  await done(t, cluster, "tracing", "on", url, "--ratio", "0");
+  const client = await connect(t, (await done(t, cluster, "url")).trim());
+  await switched(client, "on");
+  const read = newTrace();
+  await client.query(`select 1 ${read.comment}`);
+  await read.has(/^app$/);
+  const page = await scrape(openMetrics);
+  t.match(
+    page,
+    /^application\/openmetrics-text.*trace_id=.*\nquorate_leader\{.*\nquorate_orchestrator_.*\n# EOF\n$/s,
+  );
+  t.notMatch(page, /\n\n|# EOF\n.|_total counter|_total_total/);
+  t.notMatch(await scrape("*/*"), /trace_id|EOF/);
 });
 
 test("a request over shards is one tree", async (t) => {
