@@ -159,6 +159,24 @@ t.test("the gateway's own statements leave the unnamed portal open", async (t) =
   t.equal(await ask(client, execute(""), sync()), "SELECT 2 T");
 });
 
+t.test("a first EXECUTE that the server skips leaves the named statements as they were", async (t) => {
+  for (const before of ["select", "set local search_path = pg_catalog"]) {
+    const { client } = await connected(t);
+    await ask(client, parse("kept", "select 1"), parse("closed", "select 2"), sync());
+    await client.query(`begin; ${before}`);
+    const skipped = [wire.closeStatement("closed"), parse("closed", "execute p")];
+    t.equal(await ask(client, bind("", "unknown"), ...skipped, sync()), "26000 E");
+    await client.query("rollback");
+    for (const name of ["closed", "kept"]) {
+      t.equal(
+        await ask(client, bind("", name), execute(""), sync()),
+        "SELECT 1 I",
+        `${name}, after ${before}`,
+      );
+    }
+  }
+});
+
 t.test("a banned query that begins a block fails that block", async (t) => {
   const { setting, client } = await connected(t);
   const text = `begin; ${insert}`;

@@ -167,6 +167,10 @@ t.test("a session whose state was lost gets its answer, and then ends", async (t
   );
   t.match(told(answer), /^T D C Z( E57P01)?$/);
   t.equal(adds, 1);
+  const send = [query("select add(1), set_config('a.b', 'c', false)"), query("commit")];
+  const pipelined = await run({ before: ["begin"], send, requests: 2, adds: 1 }, 0);
+  t.same([told(pipelined.answer), pipelined.adds], ["E57P01", 1], "also if its answer can't be restored");
+  t.match(readable(pipelined.answer), [/was committed/]);
 });
 
 t.test("a process that has lost its connection can't commit later", async (t) => {
@@ -338,14 +342,14 @@ t.test("a write isn't repeated after its client has cancelled it, or over a seco
 t.test("the outcome stays unknown without a leader, or without the log", async (t) => {
   const client = await login();
   const keeper = await n3.connect();
-  const lose = async (view: View, waitMs: number) => {
+  const lose = async (view: View, waitMs: number, sql = "insert into t values (300)") => {
     leaders.set(at(n3, 5));
     await client.query("select");
     const [pool] = [...gateway.worker.clients.values()].map(({ branch }) => branch.pool);
     pool?.limit({ ...pool.limits, waitMs });
     leaders.set({ ...at(n3, 5), commitLsn: view.commitLsn ?? 0n });
     await keeper.query("begin; lock t");
-    client.send(query("insert into t values (300)"));
+    client.send(query(sql));
     await n3.untilValue("select count(*) from pg_locks where not granted", "1");
     leaders.set(view);
     gateway.worker.options.transport.turn(() => {
@@ -360,5 +364,7 @@ t.test("the outcome stays unknown without a leader, or without the log", async (
   };
   t.equal(await lose(nobody, 50), "E08007");
   t.equal(await lose({ ...at(n3, 5), commitLsn: 1n << 50n }, 60_000), "E08007");
+  const sets = "set work_mem = '1MB'; insert into t values (300)";
+  t.equal(await lose(nobody, 50, sets), "E57P01", "a session ends if its settings are in doubt");
   client.close();
 });

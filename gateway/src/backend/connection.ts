@@ -448,7 +448,7 @@ export class Connection implements LinkOwner {
       return { committed: "unknown", isLate: finding.kind === "late" };
     }
     if (!replayReceipts(this, finding.receipts)) {
-      return { committed: "something" };
+      return { committed: "something", mayLeaveState: finding.receipts.some((each) => each.mayLeaveState) };
     }
     // A foreign server commits its part of a transaction first, and no receipt tells of that.
     return finding.hasForeignTables === true && this.ledger.length > 0

@@ -350,8 +350,8 @@ export class Ledger {
     return this.count(owed.query) + this.count(owed.sync) + this.count(owed.functionCall);
   }
 
-  /** Whether something owed might begin, or end (and so commit), a transaction. */
-  mayDo(what: "begin" | "commit"): boolean {
+  /** Whether a statement with this effect is owed an answer. */
+  mayDo(what: Effect["kind"]): boolean {
     for (let index = 0; index < this.#length; index++) {
       const facts = this.facts(index);
       if (facts?.effects?.some((effect) => effect.kind === what)) {

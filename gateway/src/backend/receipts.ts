@@ -68,7 +68,7 @@ export type Finding =
 /** What is known of the requests that a lost connection still owes answers to. */
 export type Verdict =
   | { readonly committed: "nothing"; readonly mayActOutside: boolean }
-  | { readonly committed: "something" }
+  | { readonly committed: "something"; readonly mayLeaveState: boolean }
   | { readonly committed: "unknown"; readonly isLate: boolean };
 
 export function readTicket(text: string): Ticket | undefined {

@@ -1,6 +1,6 @@
 /** What has to happen, or to be known, before a message may go to the server. */
 
-import { message } from "@quorate/wire/build.ts";
+import { closeStatement, message } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle } from "@quorate/wire/codec.ts";
 import { serialize } from "pg-protocol";
 import type { Connection } from "../backend/connection.ts";
@@ -147,6 +147,11 @@ export function enterVerbatim(branch: Branch, server: Connection): void {
  */
 function enterVerbatimUnsynced({ session, pinning }: Branch, server: Connection): void {
   pinning.beVerbatim();
+  // If the server skips these messages, the skipped Parse takes the change back, also where no statement is made.
+  const marker = Buffer.concat([serialize.parse({ name: guard, text: "" }), closeStatement(guard)]);
+  server.ledger.push(owed.nameHidden);
+  server.ledger.push(owed.closeHidden);
+  server.link.send(marker, 0, marker.length);
   server.closeShared();
   const key = parseKeyOf(session);
   for (const [name, statement] of session.statements.named ?? []) {
@@ -232,7 +237,7 @@ const guard = "__quorate_named";
 
 /** A request with these statements. A simple query would close the client's unnamed portal. */
 function besidePortals(statements: readonly string[]): Buffer {
-  const close = serialize.close({ type: "S", name: guard });
+  const close = closeStatement(guard);
   const messages = statements.flatMap((text) => [
     close, // An earlier one may have failed before its end.
     serialize.parse({ name: guard, text }),

@@ -163,6 +163,16 @@ function fateOf(branch: Branch, server: Connection): RequestState {
   return repeats ? "repeatable" : "final";
 }
 
+/** The lost requests may have committed a change of the session, which no other server would have. */
+function mayHaveCommittedState({ link, transaction }: Session, { verdict, ledger }: Connection): boolean {
+  if (link.whole !== undefined || verdict === undefined || verdict.committed === "nothing") {
+    return false;
+  }
+  return verdict.committed === "something"
+    ? verdict.mayLeaveState
+    : (transaction?.changes.length ?? 0) > 0 || ledger.mayDo("set") || ledger.mayDo("reset-all");
+}
+
 function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
   const { session } = branch;
   const { request, phase } = session;
@@ -175,6 +185,7 @@ function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
       told ||
       request?.hidesBegin === true ||
       !branch.survives(server) ||
+      mayHaveCommittedState(session, server) ||
       (phase.kind === "looking" && branch.pinning.none),
     transaction: server.status === txIdle ? "none" : "open",
     requests: server.ledger.countReady(),

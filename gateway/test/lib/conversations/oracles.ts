@@ -6,9 +6,14 @@ import type { Stored } from "./stored.ts";
 
 const maxReplays = 400;
 
-/** A Describe that fails may or may not have told the parameters before. */
+/**
+ * A Describe that fails may or may not have told the parameters before. An error's context names a function by the search
+ * path with which its process first called it, and the reference reuses its processes, too.
+ */
 export function comparable(lines: readonly string[]): string[] {
-  return lines.filter((line, at) => !(line.startsWith("t ") && lines[at + 1]?.startsWith("E ")));
+  return lines
+    .filter((line, at) => !(line.startsWith("t ") && lines[at + 1]?.startsWith("E ")))
+    .map((line) => line.replace("|WPL/pgSQL function public.", "|WPL/pgSQL function "));
 }
 
 function linesOf({ message, answers, parameters }: Exchange, partly: boolean): string[] {

@@ -232,15 +232,18 @@ export class Replay {
   #doubt(): void {
     const requests = [this.#takeRequest()];
     const first = requests[0]?.[0] as Exchange;
+    // This includes the data of a COPY, which stand between two requests.
+    const all = requests.flat();
     for (;;) {
       const next = this.#left.find((each) => typeof each === "string" || !"Hdcf".includes(each.message.type));
       if (typeof next !== "object" || !isInDoubt(next)) {
         break;
       }
       const request = this.#takeRequest();
+      all.push(...request);
       requests.push(request.slice(request.indexOf(next)));
     }
-    const sent = requests.flat().filter(({ batch }) => batch <= this.#batchInFlight(requests));
+    const sent = all.filter(({ batch }) => batch <= this.#batchInFlight(requests));
     const before = new Map(this.#view.statements);
     this.#runSome(sent, claimOf(errorOf(first)) === "something");
     this.#hide(aside("rollback"));
