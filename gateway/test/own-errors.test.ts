@@ -226,6 +226,16 @@ t.test("a lost request whose Parse had to fail hasn't run the statement of that 
   t.equal(outline(await client.until(1)), "40001 E");
 });
 
+t.test("a name that once meant ROLLBACK doesn't end a lost transaction by mistake", async (t) => {
+  const { setting, client } = await connected(t);
+  await client.query("begin");
+  await ask(client, parse("s", "rollback"), bind("q", "s"), sync());
+  await loseIdle(setting);
+  t.equal(await ask(client, parse("", insert), bind("q", ""), sync()), "40001 E");
+  t.equal(await ask(client, execute("q"), sync()), "25P02 E", "a portal that was bound anew");
+  t.equal(await ask(client, bind("", "s", ["1"]), execute(""), sync()), "08P01 E", "a Bind with values");
+});
+
 t.test("no transaction is chained to a lost one", async (t) => {
   for (const message of [query("rollback and chain"), extended("commit and chain")]) {
     const { setting, client } = await connected(t);

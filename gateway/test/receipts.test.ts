@@ -99,6 +99,11 @@ t.test("what has committed is answered as if nothing had been lost", async (t) =
     "a procedure that commits": { send: [query("call twice()")], adds: 2 },
     "only a notification": { send: [query("select pg_notify('c', '')")], adds: 0 },
     COMMIT: { before: ["begin", insert], send: [query("commit")], adds: 2 },
+    "a COMMIT that undoes a reported setting": {
+      before: ["begin", "set local datestyle = german", insert],
+      send: [query("commit")],
+      adds: 2,
+    },
     "an extended COMMIT": { before: ["begin", insert], send: [extended("end")], adds: 2 },
     "a block before one Sync": { send: [unsynced("begin"), unsynced(insert), extended("commit")], adds: 2 },
     "a pipeline": { send: [extended(insert), query(`${insert} returning a`)], requests: 2, adds: 4 },

@@ -49,6 +49,8 @@ function answerRequest(server: Connection, receipt: Receipt): boolean {
   if (!isWhole || !endsRequest(receipt, server.ledger.head)) {
     return false;
   }
+  // The server would have reported what SET LOCAL had changed.
+  server.state.reports(server.state.reportedAfterRollback);
   server.replay(readyForQuery(status));
   return true;
 }

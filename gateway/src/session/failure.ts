@@ -112,14 +112,14 @@ export class Failure {
   }
 
   noteStatement(name: string, effect: Effect | undefined): void {
-    remember(this.#statements, name, effect);
+    remember(this.#statements, name, effect, this.effectOfStatement(name));
     if (effect?.kind === "begin" && this.#session.link.whole === undefined) {
       this.#session.statements.noteFailedBegin(name);
     }
   }
 
   notePortal(name: string, effect: Effect | undefined): void {
-    remember(this.#portals, name, effect);
+    remember(this.#portals, name, effect, this.effectOfPortal(name));
   }
 
   /** It can't be followed any further. */
@@ -128,8 +128,16 @@ export class Failure {
   }
 }
 
-function remember(effects: Map<string, Effect | undefined>, name: string, effect: Effect | undefined): void {
-  if (name === "" || effect?.kind === "begin" || effect?.kind === "commit" || effect?.kind === "rollback") {
+const isBorder = (effect: Effect | undefined): boolean =>
+  effect?.kind === "begin" || effect?.kind === "commit" || effect?.kind === "rollback";
+
+function remember(
+  effects: Map<string, Effect | undefined>,
+  name: string,
+  effect: Effect | undefined,
+  before: Effect | undefined,
+): void {
+  if (name === "" || isBorder(effect) || isBorder(before)) {
     effects.set(name, effect);
   }
 }

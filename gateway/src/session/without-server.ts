@@ -10,9 +10,9 @@ import {
   readyForQuery,
   message as serverMessage,
 } from "@quorate/wire/build.ts";
-import { be, fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
-import { errorBytes, wireError } from "@quorate/wire/errors.ts";
-import { type FrontendMessage, FrontendReader, target } from "@quorate/wire/frontend.ts";
+import { be, fe, int16, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
+import { errorBytes, type WireError, wireError } from "@quorate/wire/errors.ts";
+import { BindReader, type FrontendMessage, FrontendReader, target } from "@quorate/wire/frontend.ts";
 import { longestAnalysed } from "../facts/facts.ts";
 import { type Effect, opaque, pins, type StatementFacts, unparsed } from "../facts/statement-facts.ts";
 import { Failure } from "./failure.ts";
@@ -234,6 +234,19 @@ function handleExtended(
   return done;
 }
 
+/** A client whose Parse has failed may take an earlier COMMIT of that name for its new statement. */
+function checkValues(session: Session, bytes: Buffer, bind: FrontendMessage): WireError | undefined {
+  const name = bind.statement(bytes);
+  const body = session.statements.get(name)?.body;
+  const wanted = body === undefined ? 0 : int16(body, body.indexOf(0) + 1);
+  const values = new BindReader();
+  if (!values.begin(bytes, bind.rest, Math.min(bind.next, bind.end)) || values.count === wanted) {
+    return undefined;
+  }
+  const text = `bind message supplies ${values.count} parameters, but prepared statement "${name}" requires ${wanted}`;
+  return wireError("ERROR", "08P01", text);
+}
+
 function handleEndOfBlock(
   session: Session,
   failure: Failure,
@@ -241,15 +254,15 @@ function handleEndOfBlock(
   message: FrontendMessage,
   effect: Extract<Effect, { kind: "commit" | "rollback" }>,
 ): Outcome {
-  if (message.type === fe.parse) {
-    const error = parseWithoutServer(session, bytes, message);
-    session.send(error === undefined ? parseCompleteBytes : errorBytes(error));
+  if (message.type === fe.parse || message.type === fe.bind) {
+    const [check, answer] =
+      message.type === fe.parse ? [parseWithoutServer, parseCompleteBytes] : [checkValues, bindComplete];
+    const error = check(session, bytes, message);
+    session.send(error === undefined ? answer : errorBytes(error));
     if (error !== undefined) {
       failure.noteTold();
       failure.skipToSync();
     }
-  } else if (message.type === fe.bind) {
-    session.send(bindComplete);
   } else if (message.type === fe.describe) {
     session.send(message.target === target.statement ? Buffer.concat([noParameters, noData]) : noData);
   } else if (effect.chain === true) {

@@ -16,14 +16,14 @@ export function comparable(lines: readonly string[]): string[] {
     .map((line) => line.replace("|WPL/pgSQL function public.", "|WPL/pgSQL function "));
 }
 
-function linesOf({ message, answers, parameters }: Exchange, partly: boolean): string[] {
+function linesOf({ message, answers, parameters }: Exchange, partly: boolean, like: Exchange): string[] {
   if (partly) {
     return answers.slice(0, answers.findLastIndex((line) => line.startsWith("C ")) + 1);
   }
   // After a lost transaction, the server that gets the rest of such a query warns that it has nothing to roll back.
   const mayWarn = message.sql?.startsWith("rollback; ") === true && /^N .*\|C25P01\|/.test(answers[0] ?? "");
   const lines = comparable(answers.slice(mayWarn ? 1 : 0));
-  return parameters === undefined ? lines : [...lines, `with the settings ${parameters}`];
+  return like.parameters === undefined ? lines : [...lines, `with the settings ${parameters}`];
 }
 
 function checkAnswers({ exchanges }: Outcome): Untrue | undefined {
@@ -31,7 +31,7 @@ function checkAnswers({ exchanges }: Outcome): Untrue | undefined {
     if (like === undefined) {
       continue;
     }
-    const [wanted, got] = [linesOf(direct, partly), linesOf(like, partly)];
+    const [wanted, got] = [linesOf(direct, partly, like), linesOf(like, partly, like)];
     const at = wanted.findIndex((line, index) => line !== got[index]);
     if (at >= 0 || got.length > wanted.length) {
       const [one, other] = [wanted, got].map((lines) =>
@@ -89,6 +89,11 @@ export async function judge(
   stored: Stored,
   run: (steps: readonly (Replayed | string)[]) => Promise<Outcome>,
 ): Promise<void> {
+  // A session that ends after an answer from the log isn't told the settings which that commit has changed.
+  const last = transcript.events.findLast((each) => typeof each !== "string" && "parameters" in each);
+  if (transcript.ending !== undefined && typeof last === "object") {
+    delete last.parameters;
+  }
   const objections: Untrue[] = [];
   let choices: number[] | undefined = [];
   while (choices !== undefined && objections.length < maxReplays) {
