@@ -223,6 +223,7 @@ _PG_init(void)
 		return;
 
 	quorate_define_startup();
+	quorate_install_placeholders();
 	quorate_define_lost_requests();
 	shard_define_relays();
 	quorate_install_log_context();

@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import { freePort, poll } from "@quorate/common";
+import { GatewayProcesses } from "@quorate/lab/servers/gateway-process.ts";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import type { Test } from "tap";
 import t from "tap";
@@ -54,9 +55,10 @@ for (const at of [port, plain.port]) {
   const owner = await RawClient.login(at, { user: "postgres", database: "postgres" });
   const made = await owner.query(`create role weak; create role other; create role ordinary login;
     create function run(command text) returns void language plpgsql as $$ begin execute command; end $$;
+    create function keep(name text) returns text language plpgsql as $$ begin return set_config(name, 'a', true); end $$;
     create view shown as select concat_ws('|', current_user, session_user, current_setting('work_mem'),
       current_setting('timezone'), current_setting('datestyle'), current_setting('search_path'),
-      nullif(current_setting('app.tenant', true), ''));
+      ${at === port ? "current_setting('app.tenant', true)" : "nullif(current_setting('app.tenant', true), '')"});
     grant select on shown to public;
     ${at === port ? "create extension quorate; create extension dblink" : ""}`);
   owner.close();
@@ -288,4 +290,227 @@ t.test("a login has the settings and login triggers that were made past the gate
   );
   const count = "select count(*)::int from logins";
   t.same([await ask(count), await ask(count)], [1, 2]);
+});
+
+/** The same client twice: through the gateway, and directly. */
+type Pair = readonly [RawClient, RawClient];
+
+async function pairs(test: Test) {
+  const [login, direct, owner] = [await pooled(test, port), loginAt(test, port), await loginAt(test, port)()];
+  return {
+    /** Runs it past the gateway. */
+    change: async (sql: string) => assert.equal(await value(owner, sql), undefined),
+    enter: async (parameters?: Record<string, string>): Promise<Pair> => [
+      await login(parameters),
+      await direct(parameters),
+    ],
+    async same(pair: Pair, sql: string): Promise<void> {
+      const [found, wanted] = await Promise.all(pair.map(async (each) => readable(await each.query(sql))));
+      test.same(found, wanted, sql.slice(0, 100));
+    },
+  };
+}
+
+t.test("a custom setting is unknown to a client that never had it, and empty for one that had", async (t) => {
+  const { enter, same } = await pairs(t);
+  const look = "select current_setting('my.name', true) is null; select current_setting('my.name')";
+  const [stranger, starter] = [await enter(), await enter({ options: "-c my.name=first" })];
+  for (const sql of [
+    "set my.name = 'a'",
+    "set my.name = 'a'; reset all",
+    "begin; set local my.name = 'a'; commit",
+    "begin; set my.name = 'a'; rollback",
+    "begin; savepoint s; set my.name = 'a'; rollback to s; commit",
+    "select keep('MY.Name')",
+    "select run('set my.name = a')",
+    "select set_config('my.name', 'a', true), 1 / (random() * 0)::int",
+    "reset my.name",
+  ]) {
+    const pair = await enter();
+    await same(pair, look);
+    await same(pair, sql);
+    for (const each of [stranger, pair, starter, pair, starter, stranger]) {
+      await same(each, look);
+    }
+    await same(pair, "discard all");
+    await same(stranger, look);
+    await same(pair, look);
+    await same(pair, `set local debug_parallel_query = on; ${look}`);
+    pair.forEach((each) => void each.close());
+  }
+  for (const many of [
+    "select count(keep('my.n' || n)), keep('my.name') from generate_series(1, 10000) n",
+    "select keep('my.' || chr(228)), keep('my.name')",
+  ]) {
+    const pair = await enter();
+    await same(pair, many);
+    await same(pair, look);
+    pair.forEach((each) => void each.close());
+    await same(stranger, look);
+  }
+});
+
+t.test("a placeholder that a library has defined doesn't keep its value for the next client", async (t) => {
+  const { enter, same } = await pairs(t);
+  const [one, other] = [await enter(), await enter()];
+  await same(one, "set plpgsql.print_strict_params = on");
+  await same(one, "select run('select'); show plpgsql.print_strict_params");
+  await same(other, "select run('select'); show plpgsql.print_strict_params");
+  await same(one, "show plpgsql.print_strict_params");
+});
+
+t.test("clients that have had the same custom settings need no handover", async (t) => {
+  const login = await pooled(t, port);
+  const clients = [await login(), await login()];
+  // A virtual transaction id counts the transactions of its process.
+  const sql = `select split_part(virtualtransaction, '/', 2), set_config('my.name', 'a', true)
+    from pg_locks where pid = (${process}) limit 1`;
+  const counts: number[] = [];
+  for (const client of [...clients, ...clients, ...clients]) {
+    counts.push(Number.parseInt((await value(client, sql)) ?? "", 10));
+  }
+  t.equal((counts[5] as number) - (counts[1] as number), 4);
+});
+
+t.test("a session keeps the defaults of its login", async (t) => {
+  const { change, enter, same } = await pairs(t);
+  await change("create role tenant login; grant weak, other to tenant");
+  const sessions = [await enter({ user: "tenant" })];
+  const look = `select *, current_setting('app.tenant', true) is null, current_setting('client_encoding'),
+    current_setting('quorate.read'), current_setting('max_stack_depth') from shown`;
+  for (const defaults of [
+    ["set search_path = one, public", "set timezone = 'Asia/Tokyo'", "set app.tenant = 'a ''b'' = ü'"],
+    ["set role = weak", "set app.tenant = ''", "set datestyle = German", "set client_encoding = LATIN1"],
+    ["reset all", "set role = other", "set work_mem = '5MB'", "set quorate.read = current"],
+    ["reset all"],
+  ]) {
+    await change(defaults.map((each) => `alter role tenant ${each}`).join(";"));
+    sessions.push(await enter({ user: "tenant" }), await enter({ user: "tenant", TimeZone: "Europe/Rome" }));
+    for (const sql of [look, "set work_mem = '9MB'; set datestyle = SQL", look, "reset all", look]) {
+      for (const session of sessions) {
+        await same(session, sql);
+      }
+    }
+  }
+  const [first, second] = sessions as [Pair, Pair];
+  await same(second, "set app.tenant = 'x'");
+  await same(first, look);
+  await same(second, look);
+  await same(sessions[3] as Pair, `set role other; reset role; ${look}`);
+});
+
+t.test("a session takes its defaults and custom settings to the next gateway process", async (t) => {
+  const processes = new GatewayProcesses();
+  t.teardown(() => processes.end());
+  const server = { host: "127.0.0.1", port };
+  processes.configure({ listen: { port: 0 }, server, authentication: { method: "trust" }, workers: 1 });
+  const [old, owner] = [await processes.start(), await loginAt(t, port)()];
+  await owner.query("create role mover login; alter role mover set app.tenant = 'old'");
+  const client = await loginAt(t, old.port)({ user: "mover" });
+  await client.query("select keep('my.name')");
+  await owner.query("alter role mover set app.tenant = 'new'");
+  const closed = new Promise((resolve) => old.child.once("close", resolve));
+  await processes.start("--take-over");
+  await closed;
+  const look = "select current_setting('app.tenant') || '|' || current_setting('my.name')";
+  t.equal(await value(client, look), "old|");
+});
+
+t.test("a statement is read by the defaults of its own session", async (t) => {
+  const { change, enter } = await pairs(t);
+  await change("create role dated login");
+  const [before] = await enter({ user: "dated" });
+  await change("alter role dated set datestyle = 'ISO, DMY'");
+  const [after] = await enter({ user: "dated" });
+  for (const client of [before, after]) {
+    client.send(wire.parse("day", "select date '01/02/2020'"), wire.sync());
+    await client.until(1);
+  }
+  const run = (client: RawClient) => {
+    client.send(wire.bind("", "day"), wire.execute(""), wire.sync());
+    return client.until(1).then(answerOf);
+  };
+  t.same(
+    [await run(before), await run(after), await run(before)],
+    ["2020-01-02", "2020-02-01", "2020-01-02"],
+  );
+});
+
+t.test("a session whose default role was revoked doesn't continue as its session user", async (t) => {
+  const { change, enter } = await pairs(t);
+  await change("create role demoted login; grant weak to demoted; alter role demoted set role = weak");
+  const [before] = await enter({ user: "demoted" });
+  await change("alter role demoted reset all; revoke weak from demoted");
+  const [after] = await enter({ user: "demoted" });
+  t.equal(await value(before, "select current_user"), "E42501");
+  t.equal(await value(after, "select current_user"), "demoted");
+});
+
+t.test("a client that gives itself other defaults or placeholders gains nothing", async (t) => {
+  const { change, enter } = await pairs(t);
+  await change("create role audited login; alter role audited set log_statement = ddl");
+  const hex = (text: string): string => Buffer.from(text).toString("hex");
+  const look = `select concat_ws('|', current_user, current_setting('log_statement'), current_setting('quorate.branch'),
+    current_setting('my.name', true))`;
+  const [neighbour] = await enter({ user: "audited" });
+  await neighbour.query("set my.name = 'a'");
+  for (const sql of [
+    "set quorate_own.defaults = default",
+    `set quorate_own.defaults = 'log_statement', '${hex("none")}'`,
+    `set quorate_own.defaults = 'role', '${hex("postgres")}'`,
+    `set quorate_own.defaults = 'session_authorization', '${hex("postgres")}'`,
+    `set quorate_own.defaults = 'quorate.branch', '${hex("x")}'`,
+    "set quorate_own.defaults = 'work_mem', 'no hex'",
+    "set quorate_own.placeholders = 'my.name log_statement', 'quorate.x y'",
+  ]) {
+    const [client] = await enter({ user: "audited" });
+    await client.query("set my.name = 'a'");
+    await client.query(sql);
+    t.match(await value(client, look), /^audited\|ddl\|(\|a)?$/, sql);
+    client.close();
+    t.equal(await value(neighbour, look), "audited|ddl||a");
+  }
+});
+
+t.test("a login without a password notices changed rights and login triggers", async (t) => {
+  const { change, enter } = await pairs(t);
+  await change("create role trusted login");
+  await change("create database trusting");
+  const names = { user: "trusted", database: "trusting" };
+  for (const [grant, revoke] of [
+    ["grant set on parameter log_statement to trusted", "revoke set on parameter log_statement from trusted"],
+    ["grant set on parameter log_statement to public", "revoke set on parameter log_statement from public"],
+    ["alter role trusted superuser", "alter role trusted nosuperuser"],
+  ] as const) {
+    const isLetIn = async () => (await enter({ ...names, log_statement: "ddl" }))[0].cancelKey !== undefined;
+    await change(grant);
+    t.ok(await isLetIn(), grant);
+    await change(revoke);
+    t.notOk(await isLetIn(), revoke);
+  }
+  const [, owner] = await enter({ database: "trusting" });
+  await enter(names);
+  await owner.query(`create function note() returns event_trigger language plpgsql
+      as $$ begin perform set_config('my.login', 'seen', false); end $$;
+    create event trigger note on login execute function note()`);
+  t.equal(await value((await enter(names))[0], "show my.login"), "seen");
+});
+
+t.test("RESET returns to a startup parameter of Quorate at once", async (t) => {
+  const { enter, same } = await pairs(t);
+  const look = "show quorate.read; show quorate.snapshot";
+  const [pair, other] = [
+    await enter({ options: "-c quorate.read=session -c quorate.snapshot=always" }),
+    await enter(),
+  ];
+  for (const reset of [
+    "reset quorate.read; reset quorate.snapshot",
+    "reset all",
+    "select run('reset all')",
+  ]) {
+    await same(pair, "set quorate.read = eventual; set quorate.snapshot = local");
+    await same(other, look);
+    await same(pair, `${reset}; ${look}`);
+    t.equal(await value(pair[0], "show quorate.report_commit_lsn"), "on");
+  }
 });

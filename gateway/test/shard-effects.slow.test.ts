@@ -25,13 +25,13 @@ const schema = `
   insert into t values (1, 0), (2, 0); insert into plain values (1);
   insert into r values (1), (2), (3); insert into loose values ('it''s\\', 0.1), ('b', null)`;
 
-/** Each server has its own. */
-const own = "current_setting('app.server')";
+/** Each server has its own, because a session doesn't carry the defaults of such a name. */
+const own = "current_setting('quorate_test.server')";
 
 test("effects over shards", async (t) => {
   const { servers, client, onEach } = await startShards(t);
   for (const [at, server] of servers.entries()) {
-    await server.sql(`alter database app set app.server = '${at + 1}'`);
+    await server.sql(`alter database app set quorate_test.server = '${at + 1}'`);
   }
   const [a, b] = [await client(), await client()];
   await a.query(schema);

@@ -4,7 +4,8 @@
  *	  What a client is told about its session, and when it counts as lost.
  *
  *	report.c		Tell a client what its last transaction did to its session.
- *	startup.c		Give a pooled session the startup parameters of its present client.
+ *	startup.c		Give a pooled session the startup parameters and defaults of its present client.
+ *	placeholders.c	Give it the names of custom settings that this client has had.
  *	foreign_state.c	Notice code that may keep state where PostgreSQL can't see it.
  *	outcome.c		Say what is left of a request whose session is ended from outside.
  *	receipts.c		Put a request's answer into the log, in front of its commit record.
@@ -34,6 +35,8 @@
 extern void quorate_install_report(void);
 extern XLogRecPtr quorate_visible_here(void);
 extern bool quorate_is_pooled(void);
+extern bool quorate_reports_baseline(void);
+extern void quorate_tell(const char *parameter, const char *value);
 extern bool quorate_may_leave_state(void);
 extern List *quorate_visible_settings(void);
 extern void quorate_note_read(void);
@@ -48,6 +51,13 @@ extern void quorate_note_write(PlannedStmt *plan);
 /* startup.c */
 extern void quorate_define_startup(void);
 extern bool quorate_take_startup(Node *statement);
+
+/* placeholders.c */
+#define QUORATE_PLACEHOLDERS "quorate_own.placeholders"
+struct config_generic;
+extern void quorate_install_placeholders(void);
+extern bool quorate_remove_placeholder(struct config_generic *setting);
+extern void quorate_change_placeholders(const char *to_remove, const char *to_make);
 
 /* foreign_state.c */
 extern void quorate_install_foreign_state(void);

@@ -107,6 +107,16 @@ quorate_is_pooled(void)
 	return report_settings;
 }
 
+/*
+ * Whether to tell the defaults of the login and the names of placeholders.
+ * PEER(0.4): Its gateways name no version, and would pass them on to clients.
+ */
+bool
+quorate_reports_baseline(void)
+{
+	return report_settings && GetConfigOption("quorate_sharding.gateway", false, false)[0] != '\0';
+}
+
 /* A gateway's clients share plans, so no plan may contain a client's setting. */
 static void
 assign_report_settings(bool newval, void *extra)
@@ -216,8 +226,8 @@ report_settings_changes(void)
 }
 
 /* It goes out at once, and no rollback takes it back. */
-static void
-tell(const char *parameter, const char *value)
+void
+quorate_tell(const char *parameter, const char *value)
 {
 	StringInfoData message;
 
@@ -239,7 +249,7 @@ quorate_report_held(bool is_held)
 {
 	if (quorate_own_connection() == 0 || whereToSendOutput != DestRemote)
 		return;
-	tell(HELD, is_held ? "on" : "off");
+	quorate_tell(HELD, is_held ? "on" : "off");
 	pq_flush();
 }
 
@@ -345,7 +355,7 @@ quorate_note_utility(Node *statement)
 	else if (IsA(statement, LoadStmt) || (IsA(statement, DoStmt) && !is_plpgsql(castNode(DoStmt, statement))))
 		left_for_good = true;
 	else if (IsA(statement, DeallocateStmt) && castNode(DeallocateStmt, statement)->isall && report_settings)
-		tell(SETTINGS_CHANGES, "deallocated");
+		quorate_tell(SETTINGS_CHANGES, "deallocated");
 	else if (IsA(statement, AlterTableStmt) ||
 			 (IsA(statement, CopyStmt) && castNode(CopyStmt, statement)->is_from))
 		has_drawn = true;		/* perhaps for an identity column */
@@ -373,7 +383,7 @@ quorate_note_lasting_state(void)
 void
 quorate_report_lasting_state(void)
 {
-	tell(SETTINGS_CHANGES, "replication");
+	quorate_tell(SETTINGS_CHANGES, "replication");
 }
 
 /* What outlives a rollback, too.  A parameter would go back with it. */
@@ -384,7 +394,7 @@ report_what_stays(void)
 		quorate_report_lasting_state();
 	if (report_settings && has_drawn && !sequence_values)
 	{
-		tell(SEQUENCE_VALUES, "on");
+		quorate_tell(SEQUENCE_VALUES, "on");
 		sequence_values = true;
 	}
 	left_for_good = false;
@@ -427,7 +437,7 @@ report_after_transaction(XactEvent event, void *arg)
 		case XACT_EVENT_ABORT:
 			seen_changes = guc_session_changes; /* undone */
 			if (left_behind && report_settings)
-				tell(SETTINGS_CHANGES, "0");	/* locks, prepared statements */
+				quorate_tell(SETTINGS_CHANGES, "0");	/* locks, prepared statements */
 			left_behind = false;
 			report_what_stays();
 			break;

@@ -1,11 +1,12 @@
-/** Returns a free connection to a client that waits. First the connection gets the client's startup parameters and settings. */
+/** Returns a free connection to a client that waits. First the connection gets the client's baseline, startup parameters and settings. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
+import { defaultsChangeSql, placeholdersSql } from "./baseline.ts";
 import { lacksMark, markSql } from "./client-marks.ts";
 import type { Connection } from "./connection.ts";
 import { secondLoss } from "./losses.ts";
 import type { Queues } from "./queues.ts";
-import { type Settings, settingsChangeSql, startupSql, withStartup } from "./settings.ts";
+import { afterReset, noSettings, type Settings, settingsChangeSql, startupSql } from "./settings.ts";
 import type { Place, Waiter } from "./waiters.ts";
 
 export interface HandoverHost {
@@ -40,6 +41,8 @@ export class Handover {
     return (
       state.settings.same(client.settings) &&
       state.startup.same(startupOn(server, client)) &&
+      hasDefaults(server, client) &&
+      state.placeholders.same(placeholdersOn(server, client)) &&
       !this.#needsMark(server, client)
     );
   }
@@ -59,27 +62,40 @@ export class Handover {
       this.#host.needsOther(place, server);
       return;
     }
-    if (server.state.usedTemp && !sameTempBuffers(server.state.settings, settings)) {
+    if (
+      state.usedTemp &&
+      !(
+        sameTempBuffers(state.settings, settings) &&
+        sameTempBuffers(state.defaults, defaultsOn(server, client))
+      )
+    ) {
       server.dismiss(); // its process can't have more or less of them any more
       this.#host.waitAgain(place);
       return;
     }
     const mark = this.#needsMark(server, client) ? markSql(server, client) : "";
     const startup = startupOn(server, client);
-    const starts = !state.startup.same(startup);
-    const from = starts ? withStartup(state.settings, state.startup, startup) : state.settings;
-    const sql = [mark, starts && startupSql(startup), settingsChangeSql(from, settings)]
-      .filter(Boolean)
-      .join(";");
-    if (sql === "") {
+    const start = startChange(server, client);
+    const own = [mark, start.sql].filter(Boolean).join(";");
+    const rest = settingsChangeSql(start.settings, settings);
+    if (own === "" && rest === "") {
       this.attach(server, client);
       client.granted(server);
       return;
     }
     this.#queues.serve(place);
-    server.internal(sql, (result) => {
+    // A follower would make the SELECT wait for fresh data if the same query had chosen a read level.
+    const isSplit = start.mayChangeLevel && rest !== "";
+    let firstError: WireError | undefined;
+    if (isSplit) {
+      server.internal(own, ({ error }) => {
+        firstError = error;
+      });
+    }
+    server.internal(isSplit ? rest : [own, rest].filter(Boolean).join(";"), (result) => {
       const waits = this.#queues.served(place);
-      if (starts && result.error === undefined) {
+      const error = firstError ?? result.error;
+      if (start.sql !== "" && error === undefined) {
         state.started(startup, settings);
       }
       if (server.phase === "closed") {
@@ -88,8 +104,8 @@ export class Handover {
         } else if (waits) {
           this.#host.waitAgain(place);
         }
-      } else if (result.error !== undefined) {
-        this.#refused(server, result.error, waits ? place : undefined, mark !== "" || starts);
+      } else if (error !== undefined) {
+        this.#refused(server, error, waits ? place : undefined, own !== "");
       } else if (waits) {
         this.attach(server, client);
         client.granted(server);
@@ -101,8 +117,8 @@ export class Handover {
   }
 
   /**
-   * All changes are one implicit transaction, so no setting has changed. `isUnsure`: nobody knows whether a mark or
-   * startup parameters have arrived, which no rollback takes back.
+   * All changes are one implicit transaction, so no setting has changed. `isUnsure`: nobody knows whether a mark, a
+   * baseline or startup parameters have arrived, which no rollback takes back.
    */
   #refused(server: Connection, error: WireError, place: Place | undefined, isUnsure: boolean): void {
     const { settings, startup } = server.state;
@@ -125,5 +141,56 @@ export class Handover {
 const startupOn = ({ state }: Connection, { startup }: Waiter): Settings =>
   state.takesStartup ? startup.forServer : startup.forLogin;
 
-const sameTempBuffers = (left: Settings, right: Settings): boolean =>
+/** A client that has none yet is logging in, and gets those of the server's own login. */
+const defaultsOn = ({ state, login }: Connection, { baseline }: Waiter): Settings | undefined =>
+  state.defaults && (baseline?.defaults ?? login.defaults);
+
+const hasDefaults = (server: Connection, client: Waiter): boolean =>
+  server.state.defaults?.same(defaultsOn(server, client) ?? noSettings) ?? true;
+
+const placeholdersOn = ({ state }: Connection, { baseline }: Waiter): Settings =>
+  state.defaults === undefined || baseline === undefined ? state.placeholders : baseline.placeholders;
+
+type StartChange = {
+  /** The extension's statements, which no rollback undoes. */
+  readonly sql: string;
+  /** What the server has after them. */
+  readonly settings: Settings;
+  readonly mayChangeLevel: boolean;
+};
+
+/** The caller must send the statements, because the server counts as having the client's baseline from now on. */
+function startChange(server: Connection, client: Waiter): StartChange {
+  const { state } = server;
+  const [startup, defaults, placeholders] = [
+    startupOn(server, client),
+    defaultsOn(server, client),
+    placeholdersOn(server, client),
+  ];
+  const statements: string[] = [];
+  const replaced: Settings[] = [];
+  if (!hasDefaults(server, client)) {
+    statements.push(defaultsChangeSql(defaults ?? noSettings));
+    replaced.push(state.defaults ?? noSettings, defaults ?? noSettings);
+    server.statements.distrust(); // they were parsed with another role or DateStyle, perhaps
+  }
+  if (statements.length > 0 || !state.startup.same(startup)) {
+    statements.push(startupSql(startup));
+    replaced.push(state.startup, startup);
+  }
+  const removed = [...state.placeholders.values.keys()].filter((name) => !placeholders.values.has(name));
+  // A placeholder goes with a default that is taken back, so it may have to be made again.
+  if (!state.placeholders.same(placeholders) || (statements.length > 0 && placeholders.values.size > 0)) {
+    statements.push(placeholdersSql(removed, placeholders));
+  }
+  state.setBaseline(defaults, placeholders);
+  const reset = new Set([...removed, ...replaced.flatMap(({ values }) => [...values.keys()])]);
+  return {
+    sql: statements.join(";"),
+    settings: reset.size === 0 ? state.settings : afterReset(state.settings, reset, startup),
+    mayChangeLevel: reset.has("quorate.read"),
+  };
+}
+
+const sameTempBuffers = (left = noSettings, right = noSettings): boolean =>
   left.values.get("temp_buffers") === right.values.get("temp_buffers");

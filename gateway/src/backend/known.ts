@@ -1,7 +1,7 @@
 /** What a pool knows of its database, and what its clients have made up there. */
 
 import type { DatabaseTraits } from "./look-around.ts";
-import type { Reported } from "./settings.ts";
+import type { Reported, Settings } from "./settings.ts";
 
 const maxCustomNames = 1000;
 /** Clients may put anything into application_name: a process id, a kilobyte. */
@@ -11,8 +11,11 @@ const functionsGoodForMs = 60_000;
 /** A question whose answer others await, too; they are told whether the server has refused it. */
 export type Asking = { readonly atMs: number; readonly waiting: ((refused: boolean) => void)[] };
 
+/** What a server has reported to a new session, and the defaults that it had then. */
+type Greeting = { readonly reported: Reported; readonly defaults: Settings | undefined };
+
 export class Known {
-  readonly #greetings = new Map<string, Reported>();
+  readonly #greetings = new Map<string, Greeting>();
   readonly #customNames = new Set<string>();
   /** When the bodies of functions were last read. */
   #functionsReadAtMs = Number.NEGATIVE_INFINITY;
@@ -37,15 +40,15 @@ export class Known {
   }
 
   /** What a server reports after login with these settings: a later client needs no server to be greeted. */
-  get greetings(): ReadonlyMap<string, Reported> {
+  get greetings(): ReadonlyMap<string, Greeting> {
     return this.#greetings;
   }
 
-  noteGreeting(settings: string, reported: Reported): void {
+  noteGreeting(settings: string, reported: Reported, defaults?: Settings): void {
     if (this.#greetings.size >= maxGreetings) {
       this.#greetings.clear();
     }
-    this.#greetings.set(settings, reported);
+    this.#greetings.set(settings, { reported, defaults });
   }
 
   forgetGreetings(): void {

@@ -32,7 +32,7 @@ type Done = (found: DatabaseTraits | undefined) => void;
 export function lookAround(server: Connection, pool: Pool, done: Done): void {
   const { facts, isTenant, imports } = pool.host;
   const sql = [
-    aboutDatabaseSql,
+    aboutDatabaseSql(server.endpoint.foreign === undefined),
     ...(imports.lacksGuide(pool.account.database) ? [imports.guideSql] : []),
     ...(pool.host.servesShards && server.endpoint.foreign === undefined ? [earlierShardSql] : []),
   ].join("; ");

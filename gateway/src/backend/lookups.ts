@@ -26,7 +26,7 @@ export type LookupsOptions<Found> = {
 
 const maxRemembered = 10_000;
 /** A server that takes longer has other troubles. */
-const answerMs = 300;
+export const answerMs = 300;
 
 export class Lookups<Found> {
   readonly #options: LookupsOptions<Found>;

@@ -350,7 +350,7 @@ export class Pool implements ConnectionOwner {
       }
       this.account.learn(found.identity, found.defaults);
       if (found.takesStartup) {
-        server.state.mayTakeStartup();
+        server.state.mayTakeStartup(server.login.defaults);
       }
       if (found.isImport || found.guide !== undefined) {
         this.host.imports.found(this, found.guide);

@@ -31,21 +31,26 @@ const extensionSql =
 
 /**
  * A digest of what the sessions of the role `r` in the database `d` begin with: login triggers, settings, and the roles
- * that a startup parameter may choose.
+ * and privileged settings that startup parameters may choose. It needs PostgreSQL 15.
  */
 export const defaultsSql =
   "pg_catalog.concat(pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', " +
   "(SELECT pg_catalog.sum(pg_catalog.hashtextextended(s::pg_catalog.text, 0)) FROM pg_catalog.pg_db_role_setting s " +
   "WHERE s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid]) AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid])), r.rolsuper, " +
   "(SELECT pg_catalog.sum(pg_catalog.hashtextextended(m::pg_catalog.text, 0)) FROM pg_catalog.pg_auth_members m " +
-  "WHERE NOT r.rolsuper AND pg_catalog.pg_has_role(r.oid, m.member, 'MEMBER')))";
+  "WHERE NOT r.rolsuper AND pg_catalog.pg_has_role(r.oid, m.member, 'MEMBER')), " +
+  "(SELECT pg_catalog.sum(pg_catalog.hashtextextended(g::pg_catalog.text, 0)) FROM pg_catalog.pg_parameter_acl g WHERE NOT r.rolsuper))";
+
+/** The same for the session that asks. */
+export const ownDefaultsSql = `SELECT ${defaultsSql} FROM pg_catalog.pg_roles r, pg_catalog.pg_database d WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER AND d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()`;
 
 /**
  * Whether the extension is there, whether login event triggers are (from PostgreSQL 17 on), whose connection it is
  * (as `identityOf` writes it), which side serves, if the database is an import, whether the server takes startup
- * parameters later, and what its sessions begin with.
+ * parameters later, and what its sessions begin with, unless it is the old server of an import.
  */
-export const aboutDatabaseSql = `SELECT EXISTS (${extensionSql}), pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', (SELECT pg_catalog.concat_ws(' ', r.oid, d.oid, ${revocationsSql("r")}) FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER), ${importSettingSql("serves", "d.datname")}, pg_catalog.current_setting('quorate_own.startup', true), (SELECT ${defaultsSql} FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER) FROM pg_catalog.pg_database d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()`;
+export const aboutDatabaseSql = (isOurs: boolean): string =>
+  `SELECT EXISTS (${extensionSql}), pg_catalog.to_jsonb(d) OPERATOR(pg_catalog.->>) 'dathasloginevt', (SELECT pg_catalog.concat_ws(' ', r.oid, d.oid, ${revocationsSql("r")}) FROM pg_catalog.pg_roles r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER), ${importSettingSql("serves", "d.datname")}, pg_catalog.current_setting('quorate_own.startup', true), (${isOurs ? ownDefaultsSql : "NULL"}) FROM pg_catalog.pg_database d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()`;
 
 /**
  * A shard of this release answers every query of another release's gateway with 57P03, and so it does before its update.

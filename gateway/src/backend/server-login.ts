@@ -8,6 +8,7 @@ import { readError, type WireError, wireError } from "@quorate/wire/errors.ts";
 import { ScramClient, type Secret } from "@quorate/wire/scram.ts";
 import type { Endpoint } from "../route/endpoint.ts";
 import type { Account } from "./account.ts";
+import { defaultsParameter, placeholdersParameter, readBaseline } from "./baseline.ts";
 import { isDelegated } from "./delegation.ts";
 import type { PoolHost } from "./pool-host.ts";
 import { readTicket, type Ticket, ticketParameter } from "./receipts.ts";
@@ -43,6 +44,7 @@ export class ServerLogin {
   #cancelKey: Buffer | undefined;
   #reports = 0;
   #ticket: Ticket | undefined;
+  #defaults: Settings | undefined;
   /** What the server said meanwhile, as messages. */
   readonly notices: Buffer[] = [];
   readonly #keys: Secret | undefined;
@@ -89,6 +91,11 @@ export class ServerLogin {
     return (this.#reports & reports.draws) !== 0;
   }
 
+  /** Those of ALTER ROLE and ALTER DATABASE. Undefined: the server knows nothing of baselines. */
+  get defaults(): Settings | undefined {
+    return this.#defaults;
+  }
+
   /** Undefined: the server writes no receipts. */
   get ticket(): Ticket | undefined {
     return this.#ticket;
@@ -129,7 +136,9 @@ export class ServerLogin {
           this.#reports |= reports.draws;
         } else if (name === ticketParameter) {
           this.#ticket = this.reader ? undefined : readTicket(bytes.latin1Slice(stop + 1, end - 1));
-        } else if (!/^quorate\.last_/.test(name)) {
+        } else if (name === defaultsParameter) {
+          this.#defaults = readBaseline(bytes.latin1Slice(stop + 1, end - 1));
+        } else if (!/^quorate\.last_/.test(name) && name !== placeholdersParameter) {
           // A session is the same wherever its reads are answered.
           const value = name === "in_hot_standby" && this.reader ? "off" : bytes.utf8Slice(stop + 1, end - 1);
           if (name === "in_hot_standby" && value === "on" && this.#role === "leader") {

@@ -3,6 +3,7 @@
 import { be, int32 } from "@quorate/wire/codec.ts";
 import { readErrorFields, severityAt } from "@quorate/wire/errors.ts";
 import { rowShape } from "@quorate/wire/row-shape.ts";
+import { placeholdersParameter, readBaseline } from "./baseline.ts";
 import type { Connection } from "./connection.ts";
 import { isHidden } from "./cut-result.ts";
 import { takers } from "./holder.ts";
@@ -140,6 +141,10 @@ export function handleStatus(connection: Connection, bytes: Buffer, start: numbe
   const value = bytes.utf8Slice(stop + 1, end - 1);
   if (name === voucherParameter) {
     state.noteVoucher(readVoucher(value));
+    return false;
+  }
+  if (name === placeholdersParameter) {
+    state.notePlaceholders(readBaseline(value));
     return false;
   }
   if (name === "quorate_own.held") {

@@ -2,6 +2,7 @@
 
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import { type Effect, leavesBlockOpen } from "../facts/statement-facts.ts";
+import { union } from "./baseline.ts";
 import {
   type Change,
   changeSettings,
@@ -18,6 +19,8 @@ export class ServerSession {
   #settings: Settings = noSettings;
   #startup: Settings = noSettings;
   #startupFrom: "login" | "extension" = "login";
+  #defaults: Settings | undefined;
+  #placeholders: Settings = noSettings;
   #reported: Reported = nothingReported;
   #reportedWhenIdle: Reported = nothingReported;
   /** Noted at the next statement, because a request's changes are applied only after its ReadyForQuery. */
@@ -78,8 +81,32 @@ export class ServerSession {
     return this.#startupFrom === "extension";
   }
 
-  mayTakeStartup(): void {
+  /** `defaults`: those of its login. */
+  mayTakeStartup(defaults: Settings | undefined): void {
     this.#startupFrom = this.#startup.same(noSettings) ? "extension" : "login";
+    this.#defaults = this.takesStartup ? defaults : undefined;
+  }
+
+  /** Undefined: it can't be given a client's baseline. */
+  get defaults(): Settings | undefined {
+    return this.#defaults;
+  }
+
+  get placeholders(): Settings {
+    return this.#placeholders;
+  }
+
+  /** It is being given these. If that fails, it must be closed. */
+  setBaseline(defaults: Settings | undefined, placeholders: Settings): void {
+    this.#defaults = defaults;
+    this.#placeholders = placeholders;
+  }
+
+  /** A report omits the names that have a default there, or that a library has defined. */
+  notePlaceholders(reported: Settings): void {
+    if (this.#defaults !== undefined) {
+      this.#placeholders = union(this.#placeholders, reported);
+    }
   }
 
   /** Whether it can serve a client with these startup parameters. */

@@ -28,19 +28,20 @@ export class Settings {
     this.tempPath = /\bpg_temp\b/.test(values.get("search_path") ?? "");
   }
 
-  /** Of startup parameters: those that become a server's reset values. The gateway itself sets Quorate's own again. */
+  /** Of startup parameters: those that become a server's reset values. The gateway itself sets the others again. */
   get forServer(): Settings {
-    this.#forServer ??= settingsOf(new Map([...this.values].filter(([name]) => !name.startsWith("quorate"))));
+    const isTaken = (name: string): boolean => !name.startsWith("quorate") || clientsChoice.test(name);
+    this.#forServer ??= settingsOf(new Map([...this.values].filter(([name]) => isTaken(name))));
     return this.#forServer;
   }
 
   /**
-   * Those of them for which a server without our extension needs a connection of its own. Nearly every client sends the
-   * other two, and often with a name that no other client has.
+   * Those of them for which a server without our extension needs a connection of its own. Nearly every client sends its
+   * encoding and an application's name, often one that no other client has.
    */
   get forLogin(): Settings {
     const isUsual = (name: string): boolean =>
-      name === "application_name" || (name === encoding && this.utf8);
+      name === "application_name" || name.startsWith("quorate") || (name === encoding && this.utf8);
     this.#forLogin ??= settingsOf(new Map([...this.forServer.values].filter(([name]) => !isUsual(name))));
     return this.#forLogin;
   }
@@ -51,6 +52,10 @@ export class Settings {
 }
 
 const encoding = "client_encoding";
+
+/** Those of Quorate's own settings that extension/src/clients/startup.c takes. */
+const clientsChoice =
+  /^quorate\.(read|read_proof|read_timeout|snapshot|ordered_commits|push_down|gather_in_functions|staged_limit|block_timeout)$/;
 
 function keyOf(values: ReadonlyMap<string, string>, wanted: (name: string) => boolean): string {
   const names = [...values.keys()].filter(wanted).sort();
@@ -217,9 +222,14 @@ const quoteSetting = (name: string): string => name.split(".").map(quoteName).jo
 export const startupSql = ({ values }: Settings): string =>
   `SET quorate_own.startup = ${[...values].flat().map(literal).join() || "DEFAULT"}`;
 
-/** What a session with these settings has after that statement. */
-export const withStartup = ({ values }: Settings, before: Settings, after: Settings): Settings =>
-  settingsOf(new Map([...[...values].filter(([name]) => !before.values.has(name)), ...after.values]));
+/** What a session with these settings has after the extension has reset some, which return to `startup`. */
+export const afterReset = ({ values }: Settings, reset: ReadonlySet<string>, startup: Settings): Settings =>
+  settingsOf(
+    new Map([
+      ...[...values].filter(([name]) => !reset.has(name)),
+      ...[...startup.values].filter(([name]) => reset.has(name)),
+    ]),
+  );
 
 /** Of a prefix that an extension has reserved, unknown names can't even be made. NULL: back to the default. */
 function setIfKnown(name: string, value: string): string {

@@ -11,9 +11,11 @@ function choose(idle: readonly Connection[], client: Waiter): number {
       return at;
     }
   }
-  const { settings } = client;
+  const { settings, baseline } = client;
   for (let at = top; at >= stop; at--) {
-    if (idle[at]?.state.settings === settings && idle[at]?.state.suits(client.startup)) {
+    const { state } = idle[at] as Connection;
+    const hasNames = baseline === undefined || state.placeholders.same(baseline.placeholders);
+    if (state.settings === settings && hasNames && state.suits(client.startup)) {
       return at;
     }
   }

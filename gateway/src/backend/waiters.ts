@@ -1,6 +1,7 @@
 /** Clients that wait for a connection, in the order in which they get one. */
 
 import type { WireError } from "@quorate/wire/errors.ts";
+import type { Baseline } from "./baseline.ts";
 import type { Connection } from "./connection.ts";
 import type { Holder } from "./holder.ts";
 import type { Settings } from "./settings.ts";
@@ -10,6 +11,8 @@ export interface Waiter extends Holder {
   readonly settings: Settings;
   /** Its startup parameters. */
   readonly startup: Settings;
+  /** Undefined: any will do. */
+  readonly baseline?: Baseline;
   /** It takes only a new connection. */
   readonly own: boolean;
   /** It may hold what others wait for: it is served first, and beyond the size of the pool if that takes long. */

@@ -6,6 +6,7 @@ import { deserialize } from "node:v8";
 import { isOfLaterEra } from "@quorate/consensus/era-terms.ts";
 import { cancelRequest } from "@quorate/wire/build.ts";
 import { errorBytes, wireError } from "@quorate/wire/errors.ts";
+import { Baseline } from "../backend/baseline.ts";
 import type { Connection } from "../backend/connection.ts";
 import { isDelegated } from "../backend/delegation.ts";
 import type { Pool } from "../backend/pool.ts";
@@ -40,6 +41,8 @@ export type SessionSpec = Pick<
   readonly replicates?: Startup | undefined;
   /** What another shard reports with these settings. The session then needs no server before its first request. */
   readonly greeting?: Reported;
+  /** That of the sharded session that it is a part of. */
+  readonly baseline?: Baseline | undefined;
   /**
    * Only for the shard sessions of a sharded session that another process has begun: what its client was told there.
    */
@@ -146,12 +149,13 @@ export class Clients implements SessionHost {
 
   /** Whoever has proved himself gets a session; the link is its own from now on. `known`: its number on another shard. */
   begin(link: Link, request: SessionSpec, proof: Proof | undefined, known?: number): Session {
-    const { settings, readOnly } = request;
+    const { settings, baseline, readOnly } = request;
     const pool = this.poolOf(request, proof);
     const told = known ?? request.moved?.processId;
     const id = told === undefined ? this.newId() : this.#idOf(told);
     const own = request.own || pool.known.traits.loginTriggers;
-    const session = new Session({ host: this, link, pool, id, settings, readOnly, own }, (error, raw) => {
+    const start = { host: this, link, pool, id, settings, baseline, readOnly, own };
+    const session = new Session(start, (error, raw) => {
       if (error === undefined) {
         this.#welcome(session, link, request);
         return;
@@ -240,7 +244,9 @@ export class Clients implements SessionHost {
       link.speaksFor(moved.peer);
       const id = this.#idOf(moved.processId);
       const settings = settingsOf(startup);
-      const session = new Session({ host: this, link, pool, id, settings, readOnly, own: false }, () => {});
+      const baseline = new Baseline(moved.baseline);
+      const start = { host: this, link, pool, id, settings, baseline, readOnly, own: false };
+      const session = new Session(start, () => {});
       this.#sessions.set(id, session);
       this.#cancelKeys.take(id, moved.cancelKey);
       this.#count();

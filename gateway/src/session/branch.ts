@@ -7,6 +7,7 @@
 import { txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import { wireError } from "@quorate/wire/errors.ts";
+import { type Baseline, placeholdersSql } from "../backend/baseline.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Trouble } from "../backend/holder.ts";
 import type { Pool } from "../backend/pool.ts";
@@ -113,13 +114,26 @@ export class Branch implements Waiter {
   /** Finds out what a server reports with the session's settings, from an earlier login, `otherwise`, or from a server. */
   greet(otherwise?: Reported): void {
     const { session, pool } = this;
-    const known = pool.known.greetings.get(this.settings.key) ?? otherwise;
-    if (known === undefined || this.#own) {
+    const known = pool.known.greetings.get(this.#greetingKey);
+    const reported = known?.reported ?? otherwise;
+    if (reported === undefined || this.#own) {
       this.acquire((this.#own && session.readOnly ? session.host.reader(this) : undefined) ?? pool);
       return;
     }
-    session.greeted(known);
+    this.#noteBaseline(known?.defaults);
+    session.greeted(reported);
     session.to(open);
+  }
+
+  get #greetingKey(): string {
+    const { defaults } = this.baseline;
+    return defaults === undefined ? this.settings.key : `${this.settings.key}\0${defaults.key}`;
+  }
+
+  /** A session of REST serves one caller after another, so it follows the defaults as they change. */
+  #noteBaseline(defaults: Settings | undefined, placeholders?: Settings): void {
+    const { baseline, session } = this;
+    baseline.note(baseline.defaults ?? (isOfRest(session) ? undefined : defaults), placeholders);
   }
 
   /** At once, or `granted` comes later. */
@@ -180,6 +194,9 @@ export class Branch implements Waiter {
     if (server.ledger.length === 0 && !this.session.unsynced && !server.retired) {
       server.noteCommitted(this.pool.target.appliedLsn);
     }
+    if (this.link.whole !== undefined) {
+      this.#givePlaceholders(server);
+    }
     const order = server.reader ? undefined : this.link.takeOrder?.(server);
     if (order !== undefined) {
       server.internal(order.sql, ({ error }) => {
@@ -190,6 +207,21 @@ export class Branch implements Waiter {
       });
     }
     return this.withOwnSequences(server);
+  }
+
+  /** A shard session that keeps its connection gets no handover, but another shard may have made placeholders. */
+  #givePlaceholders(server: Connection): void {
+    const { state } = server;
+    const { placeholders } = this.baseline;
+    const lacks = state.defaults !== undefined && !state.placeholders.same(placeholders);
+    if (lacks && server.idle && !this.session.unsynced && !server.retired) {
+      server.internal(placeholdersSql([], placeholders), ({ error }) => {
+        if (error === undefined) {
+          state.notePlaceholders(placeholders);
+        }
+        void (server.phase !== "closed" && this.#afterOwnQuery(server));
+      });
+    }
   }
 
   #afterOwnQuery(server: Connection): void {
@@ -231,11 +263,14 @@ export class Branch implements Waiter {
     if (!this.#own && this.pool.known.traits.loginTriggers && !this.#keepAsOwn(server)) {
       return;
     }
-    this.session.greeted(server.state.reported);
+    const { reported, defaults, placeholders } = server.state;
+    const key = this.#greetingKey;
+    this.#noteBaseline(defaults, placeholders);
+    this.session.greeted(reported);
     if (this.#own) {
       this.pinning.pin(pins.session);
     } else {
-      this.pool.known.noteGreeting(this.settings.key, server.state.reported);
+      this.pool.known.noteGreeting(key, reported, defaults);
       this.letGo();
     }
     this.goOn();
@@ -669,6 +704,10 @@ export class Branch implements Waiter {
     return this.session.settings.given;
   }
 
+  get baseline(): Baseline {
+    return this.session.baseline;
+  }
+
   get reported(): Reported {
     return this.session.settings.told;
   }
@@ -830,6 +869,7 @@ export class Branch implements Waiter {
       request.noteSeen(server.answers.seen);
       return true;
     }
+    this.#noteBaseline(server.state.defaults, server.state.placeholders);
     this.followLevel(server);
     if (
       status === txOpen &&

@@ -3,6 +3,7 @@
  * when they arrive. Their connections go as descriptors, so what a client sends meanwhile waits in its socket.
  */
 import type { Secret } from "@quorate/wire/scram.ts";
+import type { MovedBaseline } from "../backend/baseline.ts";
 import type { Pool } from "../backend/pool.ts";
 import { nothingReported, type Reported, settingsOf } from "../backend/settings.ts";
 import { isOfOneTransaction, Statement } from "../backend/statements.ts";
@@ -39,6 +40,8 @@ export type MovedClient = {
   readonly cancelKey: string;
   readonly startup: ReadonlyMap<string, string>;
   readonly settings: ReadonlyMap<string, string>;
+  /** PEER(0.4): Its gateways send none. */
+  readonly baseline?: MovedBaseline;
   readonly reported: ReadonlyMap<string, string>;
   readonly statements: readonly MovedStatement[];
   readonly seenLsn: bigint;
@@ -84,6 +87,7 @@ export function packUp(session: Session, cancelKey: string, peer: string): Moved
     cancelKey,
     startup: settings.startup.values,
     settings: settings.now.values,
+    baseline: session.baseline.moved,
     reported: settings.told.values,
     statements: all.map(([name, statement]) => packStatement(session, name, statement)),
     seenLsn: branch.seenLsn,

@@ -1,6 +1,7 @@
 /**
  * A server returns to the client's startup parameters by itself (backend/handover.ts). What it doesn't know as such is set
- * again here after a RESET: Quorate's own settings, and on a server without our extension, the application's name.
+ * again here after a RESET: the settings of a read level, and without this release's extension, the application's name
+ * and all of Quorate's own settings.
  */
 
 import { readyForQuery } from "@quorate/wire/build.ts";

@@ -2,6 +2,7 @@
 
 import { be } from "@quorate/wire/codec.ts";
 import { errorBytes, type WireError } from "@quorate/wire/errors.ts";
+import { Baseline } from "../backend/baseline.ts";
 import type { MemoryEstimate } from "../backend/memory-estimate.ts";
 import type { Pool } from "../backend/pool.ts";
 import type { Reported, Settings } from "../backend/settings.ts";
@@ -27,6 +28,8 @@ export type SessionStart = {
   readonly pool: Pool;
   readonly id: number;
   readonly settings: Settings;
+  /** Given if the session has begun on another shard, or in another process. */
+  readonly baseline?: Baseline | undefined;
   /** On the port for reads: everything goes to followers. */
   readonly readOnly: boolean;
   /** It wants a new server connection for itself, from its login to its end. */
@@ -38,6 +41,7 @@ export class Session implements LinkOwner {
   readonly id: number;
   readonly readOnly: boolean;
   readonly settings: SessionSettings;
+  readonly baseline: Baseline;
   readonly statements = new SessionStatements();
   readonly activity: Activity;
   readonly input = new Input(this);
@@ -57,6 +61,7 @@ export class Session implements LinkOwner {
     this.id = start.id;
     this.readOnly = start.readOnly;
     this.settings = new SessionSettings(start.settings);
+    this.baseline = start.baseline ?? new Baseline();
     this.activity = new Activity(start.host.nowMs());
     this.branch = new Branch(this, start.pool, start.own);
     this.#link = start.link;
@@ -221,6 +226,7 @@ export class Session implements LinkOwner {
       this.input.estimateMemory(estimate);
     }
     estimate.add(2 * this.branch.settings.key.length, this.branch.settings.values.size);
+    estimate.add(2 * this.baseline.placeholders.key.length, this.baseline.placeholders.values.size);
     this.statements.estimateMemory(estimate);
     this.#transaction?.estimateMemory(estimate);
   }

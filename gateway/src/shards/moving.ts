@@ -224,6 +224,7 @@ function packUp(
     cancelKey: clients.cancelKeyOf(home),
     startup: spec.settings.values,
     settings: shardSessions.settings.values,
+    baseline: home.baseline.moved,
     reported: told.values,
     prepared: [...prepared].map(([name, { statement: _, known: __, ...rest }]) => ({ name, ...rest })),
     aim: names.aim,

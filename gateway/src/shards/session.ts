@@ -9,6 +9,7 @@ import { parameterStatus, readyForQuery } from "@quorate/wire/build.ts";
 import { fe, txFailed, txIdle, txOpen } from "@quorate/wire/codec.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
 import { messageAt } from "@quorate/wire/frontend.ts";
+import { Baseline } from "../backend/baseline.ts";
 import { callerMessage, noteCaller } from "../backend/client-marks.ts";
 import { maxSessionBytes } from "../backend/memory-estimate.ts";
 import type { Pool } from "../backend/pool.ts";
@@ -106,9 +107,10 @@ export class ShardedSession implements LinkOwner, ShardSessionOwner {
     const settings = settingsOf(new Map([...spec.settings.values].filter(([name]) => name !== aimSetting)));
     const clientsOf = (shard: ShardName) =>
       shard === map.home ? clients : shards.reach(shard, pool).clients;
+    const baseline = new Baseline(moved?.baseline);
     const shardSessions = new ShardSessions(
       map.home,
-      { database, user, readOnly, own, minorVersion, settings, moved: spec.moved },
+      { database, user, readOnly, own, minorVersion, settings, baseline, moved: spec.moved },
       this,
       clientsOf,
       catalog.unfinishedOf(pool),

@@ -18,6 +18,7 @@ import { CompanyLogins } from "../logins/company-logins.ts";
 import { Directory } from "../logins/directory.ts";
 import { type Arrival, type From, Login, type LoginHost, type Proof } from "../logins/login.ts";
 import { type Startup, Startups } from "../logins/startup.ts";
+import { askDefaults } from "../logins/trusted-defaults.ts";
 import type { LinkOwner, ServerSideLink } from "../transport/transport.ts";
 import { askLeaderOrFollowers, type Told } from "./ask-followers.ts";
 import { ShardLogins } from "./shard-logins.ts";
@@ -272,7 +273,17 @@ export class Acceptor implements LoginHost {
     this.#ask(
       request,
       ({ rules }, told) => rules.judge(this.#visitor(request, from), (refusal) => told(undefined, refusal)),
-      (_, refusal) => done(refusal ?? this.#roomFor(request)),
+      (_, byRule) => {
+        const refusal = byRule ?? this.#roomFor(request);
+        if (refusal !== undefined || this.authentication !== "trust" || request.replication !== undefined) {
+          done(refusal);
+          return;
+        }
+        askDefaults(this.#poolOf(request), (defaults) => {
+          this.#followDefaults(request, defaults);
+          done(this.#roomFor(request));
+        });
+      },
     );
   }
 
@@ -366,7 +377,7 @@ export class Acceptor implements LoginHost {
       return session;
     }
     this.#worker.pools.queries.outcomes.succeeded("login");
-    this.#followDefaults(request, proof?.entry);
+    this.#followDefaults(request, proof?.entry.hasOtherOids ? undefined : proof?.entry.defaults);
     if (request.replication !== undefined) {
       const spec = shards && feedSpecOf(request);
       return spec === undefined
@@ -377,14 +388,16 @@ export class Acceptor implements LoginHost {
   }
 
   /** Settings of the role or the database, or its login triggers, may have changed past this worker. */
-  #followDefaults(request: Startup, entry: UserEntry | undefined): void {
-    const { pools, allPools } = this.#worker;
-    const account = pools.get(`${request.database}\0${request.user}`)?.account;
-    if (entry?.defaults !== undefined && !entry.hasOtherOids && account?.takeDefaults(entry.defaults)) {
-      for (const each of allPools) {
+  #followDefaults(request: Startup, defaults: string | undefined): void {
+    if (defaults !== undefined && this.#poolOf(request)?.account.takeDefaults(defaults)) {
+      for (const each of this.#worker.allPools) {
         each.defaultsChanged(request);
       }
     }
+  }
+
+  #poolOf({ database, user }: Startup): Pool | undefined {
+    return this.#worker.pools.get(`${database}\0${user}`);
   }
 
   /** The servers end a revoked role's sessions, but a console has no server. */

@@ -174,7 +174,9 @@ export class Names {
     }
     const [{ settlings }, { told }] = [shardSessions, shardSessions.last.session.settings];
     const path = told.get("search_path");
-    const key = [pool.account.user, shardSessions.identity, path, shardSessions.settings.parseKey].join("\0");
+    const { identity, settings, spec } = shardSessions;
+    const role = spec.baseline?.defaults?.values.get("role");
+    const key = [pool.account.user, role, identity, path, settings.parseKey].join("\0");
     let scope = own === undefined ? catalog.scope(key) : own.scope?.key === key ? own.scope.scope : undefined;
     if (scope?.map !== map) {
       scope = { map, searchPath: await this.#askPath(), madeOf: key.toLowerCase() };
