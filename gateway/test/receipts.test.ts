@@ -158,6 +158,17 @@ t.test("a request that has committed a part is neither a success nor rolled back
   }
 });
 
+t.test("the transaction that is chained to an answered commit is called rolled back", async (t) => {
+  const client = await login();
+  await client.query("begin; insert into t values (1)");
+  cutting = { bytes: 0, requests: 0 };
+  client.send(unsynced("commit and chain"), wire.flush());
+  t.equal(told([await client.next(), await client.next(), await client.next()]), "1 2 C");
+  client.send(wire.sync(), query("insert into t values (1)"));
+  t.equal(told(await client.until(2)), "Z E40001 Z");
+  client.close();
+});
+
 t.test("a BEGIN that has not run doesn't hide the commit after it", async (t) => {
   const send = [query("select 1 / 0; begin"), query("insert into t values (1)")];
   const [first] = (await run({ send, requests: 2, adds: 1 })).answer;

@@ -47,7 +47,8 @@ function answerRequest(server: Connection, receipt: Receipt): boolean {
   // Statements after this commit have not committed, whether they were answered or not.
   const isWhole = endsBeyond(receipt, server.received) === Number(tag !== "") && !server.answers.failed;
   if (!isWhole || !endsRequest(receipt, server.ledger.head)) {
-    return false;
+    // After COMMIT AND CHAIN without a Sync, only the new transaction is lost.
+    return isWhole && server.ledger.length === 0 && server.state.isInBlock && !receipt.mayLeaveState;
   }
   // The server would have reported what SET LOCAL had changed.
   server.state.reports(server.state.reportedAfterRollback);

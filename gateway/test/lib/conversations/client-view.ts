@@ -61,6 +61,17 @@ export class ClientView {
       this.status = "E";
     }
     this.status = statusOf(exchange) ?? this.status;
+    if (statusOf(exchange) === "I") {
+      this.#portals.clear();
+    }
+  }
+
+  /** An error of the gateway has left the session with this status. */
+  lose(status: string): void {
+    this.status = status;
+    if (status === "I") {
+      this.#portals.clear();
+    }
   }
 
   #control(control: Control | undefined): void {

@@ -65,13 +65,8 @@ export class Play implements Transcript {
           continue;
         }
         const lift = await this.#inject(step.fault);
-        const sent = dialogue.send(step.messages);
-        this.events.push(...sent);
+        this.events.push(...dialogue.send(step.messages));
         await dialogue.settle().finally(lift);
-        // PostgreSQL ends the session after this error.
-        if (sent.some((exchange) => errorOf(exchange)?.includes("during COPY from stdin"))) {
-          return;
-        }
       }
     } finally {
       dialogue.client.close();

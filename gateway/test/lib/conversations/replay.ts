@@ -80,6 +80,7 @@ export class Replay {
   /** A failed Parse or query may or may not have dropped the unnamed statement, depending on how far it got. */
   #unnamedMayBeGone = false;
   #requestHasCommitted = false;
+  #causeOfLostBlock: string | undefined;
   /** The names under which the client has tried in vain to prepare a BEGIN. It may count on them all the same. */
   readonly #refusedBegins = new Set<string | undefined>();
   /** The first of its batch to be called committed. The gateway says that of all requests that were lost together. */
@@ -95,9 +96,9 @@ export class Replay {
         this.#left.shift();
       } else if (next.state === "waiting" && ending !== undefined) {
         this.#end(ending);
-      } else if (isInDoubt(next)) {
+      } else if (isInDoubt(next) && !this.#repeatsCause(next)) {
         this.#doubt();
-      } else if (claimOf(errorOf(next)) === "nothing" || this.#isRefusedAsLost(next)) {
+      } else if (claimOf(errorOf(next)) !== undefined || this.#isRefusedAsLost(next)) {
         this.#fail();
       } else {
         this.#same(next);
@@ -108,6 +109,11 @@ export class Replay {
 
   #hide(messages: readonly Message[], commitsFor?: Exchange): void {
     this.steps.push(...messages.map((message) => ({ message, commitsFor })));
+  }
+
+  /** After a ROLLBACK TO, a lost transaction repeats the error with which it was lost. Nothing runs in it. */
+  #repeatsCause(exchange: Exchange): boolean {
+    return this.#view.status === "E" && errorOf(exchange) === this.#causeOfLostBlock;
   }
 
   /** A lost transaction refuses all but ROLLBACK, where PostgreSQL may find another error first, or none. */
@@ -147,6 +153,9 @@ export class Replay {
     const commits = exchange.answers.some((line) => /^C (COMMIT|PREPARE TRANSACTION|CALL)/.test(line));
     this.#requestHasCommitted = statusOf(exchange) === undefined && (this.#requestHasCommitted || commits);
     view.learn(exchange);
+    if (view.status !== "E") {
+      this.#causeOfLostBlock = undefined;
+    }
   }
 
   /** Takes the messages up to the next ReadyForQuery. */
@@ -191,7 +200,8 @@ export class Replay {
     if (tagsOf(first) > 0) {
       this.#view.suppose(first.message, tagsOf(first));
     }
-    this.#view.status = status ?? "I";
+    this.#view.lose(status ?? "I");
+    this.#causeOfLostBlock = status === "E" ? (this.#causeOfLostBlock ?? errorOf(first)) : undefined;
     this.#requestHasCommitted = false;
     this.#unnamedMayBeGone ||= request.some(
       ({ message }) => message.type === "Q" || (message.type === "P" && message.statement === ""),
@@ -243,6 +253,10 @@ export class Replay {
       all.push(...request);
       requests.push(request.slice(request.indexOf(next)));
     }
+    const afterData = this.#left.findIndex(
+      (each) => typeof each === "string" || !"dcf".includes(each.message.type),
+    );
+    all.push(...(this.#left.slice(0, Math.max(0, afterData)) as Exchange[]));
     const sent = all.filter(({ batch }) => batch <= this.#batchInFlight(requests));
     const before = new Map(this.#view.statements);
     this.#runSome(sent, claimOf(errorOf(first)) === "something");
@@ -268,6 +282,11 @@ export class Replay {
   #end(ending: string): void {
     const sent = this.#left.splice(0) as Exchange[];
     const claim = claimOf(ending);
+    const breaksCopy = (step: Replayed | string): boolean =>
+      typeof step !== "string" && step.like?.answers.at(-1)?.includes("during COPY from stdin") === true;
+    if (codeOf(ending) === "08P01" && this.steps.some(breaksCopy)) {
+      return; // PostgreSQL ends the session after that error.
+    }
     if (claim === undefined) {
       throw new Untrue(`the session ended with ${ending || "no error"}`, sent[0]);
     }
