@@ -295,12 +295,16 @@ t.test("the leader dies after its followers have got the commits", async (t) => 
   // A walsender shows that position before it has handed the WAL to the kernel, which it has when it waits again.
   const sendersWait = "select bool_and(wait_event is not null)::text from pg_stat_activity";
   await n1.untilValue(`${sendersWait} where backend_type = 'walsender'`, "true");
-  await n1.kill9();
-  leaders.set(nobody);
+  // The senders hear no acknowledgement, but their sockets stay open: a receiver that fails to reply stops reading.
+  for (const [pid] of await n1.sql("select pid from pg_stat_replication")) {
+    process.kill(Number(pid), "SIGSTOP");
+  }
   for (const go of thaw) {
     go();
   }
   await n2.untilValue(`select (pg_last_wal_receive_lsn() >= '${end}')::text`, "true");
+  await n1.kill9();
+  leaders.set(nobody);
   await cluster.lead("n2", 3, majority, ["n3"]);
   leaders.set(at(n2, 3));
   t.same((await answers).map(told), ["1 2 D C Z", "C Z"]);

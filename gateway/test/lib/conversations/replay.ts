@@ -136,6 +136,10 @@ export class Replay {
     const isUnprepared = code === "25P02" && view.status === "E" && (mayBeGone || !endsFailure);
     // A direct connection counts the values of a Bind before it notices that a column's type has changed.
     const lacksValues = code === "42804" && sql?.includes("$1") === true && message.values?.length === 0;
+    // A failed transaction that has lost its server has no portals whose names could be taken.
+    if (message.type === "B" && view.status === "E" && state === "answered" && code === undefined) {
+      this.#hide([say.closePortal(message.portal ?? "")]);
+    }
     if (usesStatement && ((code === "26000" && mayBeGone) || isUnprepared || lacksValues)) {
       this.#hide([failure]);
     } else if (usesStatement && code === "42P01" && sql !== undefined) {
