@@ -350,6 +350,17 @@ t.test("a custom setting is unknown to a client that never had it, and empty for
   }
 });
 
+t.test("a client keeps the custom settings that it has had in a lost transaction", async (t) => {
+  const [login, owner] = [await pooled(t, port), await loginAt(t, port)()];
+  for (const sql of ["set local my.name = 'a'", "select keep('my.name')"]) {
+    const client = await login();
+    await client.query(`begin; ${sql}`);
+    await owner.query(`select pg_terminate_backend(${await value(client, process)}, 30000)`);
+    await client.query("rollback");
+    t.equal(await value(client, "select current_setting('my.name', true) = ''"), "t", sql);
+  }
+});
+
 t.test("a placeholder that a library has defined doesn't keep its value for the next client", async (t) => {
   const { enter, same } = await pairs(t);
   const [one, other] = [await enter(), await enter()];

@@ -46,7 +46,10 @@ t.test("sessions through the gateway are like direct ones", { timeout }, async (
     clientCount,
     stepsPerProgram: 60,
     startups,
-    statements: [...controls, ...plain, ...settings, ...temporary, ...pinning, ...neighbourly],
+    // Without the extension, a custom setting that has no value may be empty or null.
+    statements: [...controls, ...plain, ...settings, ...temporary, ...pinning, ...neighbourly].map((sql) =>
+      sql.replace(/current_setting\('my\.memory', true\)/, "nullif($&, '')"),
+    ),
     prepared,
   };
   for (let seed = firstSeed; seed < firstSeed + programs; seed++) {

@@ -5,7 +5,7 @@
  *
  * A setting such as "app.user" is unknown until a session first sets it, and
  * reads as an empty string ever after, because the process keeps a placeholder.
- * After a transaction has made one, we tell the gateway the names of all that
+ * After a statement has made one, we tell the gateway the names of all that
  * have no default.  Before another client's turn, it sends
  *
  *		SET quorate_own.placeholders = 'names to remove', 'names to make'
@@ -21,6 +21,8 @@
 
 #include "access/xact.h"
 #include "common/string.h"
+#include "executor/executor.h"
+#include "tcop/utility.h"
 #include "utils/guc.h"
 #include "utils/guc_tables.h"
 
@@ -30,6 +32,8 @@
 #define MAX_NAMES_BYTES 65536
 
 static char *placeholders_setting = NULL;
+static ExecutorRun_hook_type next_run = NULL;
+static ProcessUtility_hook_type next_utility = NULL;
 
 /* What guc_placeholders_made was at the last report */
 static uint64 seen_count = 0;
@@ -76,11 +80,22 @@ report_at_end(XactEvent event, void *arg)
 		report_names();
 }
 
-/* A shard that joins the transaction later hears nothing else of what was rolled back. */
+/* A client that has got a statement's answer keeps its names even if the transaction is lost with this server. */
 static void
-report_at_rollback(SubXactEvent event, SubTransactionId own, SubTransactionId parent, void *arg)
+report_after_query(RUN_PARAMETERS)
 {
-	if (event == SUBXACT_EVENT_ABORT_SUB)
+	next_run(RUN_ARGUMENTS);
+	if (query->dest->mydest == DestRemote || query->dest->mydest == DestRemoteExecute)
+		report_names();
+}
+
+static void
+report_after_utility(PlannedStmt *plan, const char *text, bool is_read_only, ProcessUtilityContext context,
+					 ParamListInfo params, QueryEnvironment *environment, DestReceiver *receiver,
+					 QueryCompletion *completion)
+{
+	next_utility(plan, text, is_read_only, context, params, environment, receiver, completion);
+	if (context == PROCESS_UTILITY_TOPLEVEL)
 		report_names();
 }
 
@@ -124,5 +139,8 @@ quorate_install_placeholders(void)
 							   PGC_INTERNAL, GUC_NOT_IN_SAMPLE | GUC_DISALLOW_IN_FILE | GUC_NO_SHOW_ALL,
 							   NULL, NULL, NULL);
 	RegisterXactCallback(report_at_end, NULL);
-	RegisterSubXactCallback(report_at_rollback, NULL);
+	next_run = ExecutorRun_hook != NULL ? ExecutorRun_hook : standard_ExecutorRun;
+	ExecutorRun_hook = report_after_query;
+	next_utility = ProcessUtility_hook != NULL ? ProcessUtility_hook : standard_ProcessUtility;
+	ProcessUtility_hook = report_after_utility;
 }

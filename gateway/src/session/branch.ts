@@ -935,6 +935,7 @@ export class Branch implements Waiter {
   }
 
   serverLost(reason: string, lastError: Buffer | undefined): void {
+    this.baseline.note(undefined, this.#server?.state.placeholders);
     this.session.input.restGoesTo(undefined);
     if (!this.session.host.listeners.serverLost(this, lastError !== undefined)) {
       serverLost(this, this.takeServer(), reason, lastError);

@@ -1,7 +1,7 @@
 /** A PostgreSQL without a gateway and without faults, on which conversations are replayed. */
 import { startPostgres, type TestPostgres } from "@quorate/lab/servers/plain.ts";
 import pg from "pg";
-import type { Dialogue, Exchange } from "./dialogue.ts";
+import { type Dialogue, type Exchange, errorOf } from "./dialogue.ts";
 import { database, login } from "./login.ts";
 import * as say from "./messages.ts";
 import type { Replayed } from "./replay.ts";
@@ -67,7 +67,14 @@ export class Reference {
     }
     await send(reset);
     if (dialogue.ending === undefined) {
-      idle.push(dialogue);
+      // DISCARD ALL doesn't make a custom setting unknown again.
+      const [shown] = dialogue.send([say.query("show my.memory")]);
+      await dialogue.settle();
+      if (errorOf(shown as Exchange) === undefined) {
+        dialogue.client.close();
+      } else {
+        idle.push(dialogue);
+      }
     }
     return { exchanges, stored: await readStored(this.sql, seed, { removes: true }) };
   }

@@ -75,7 +75,7 @@ export const settings: readonly string[] = [
   "do $$ begin perform set_config('my.memory', 'done', false); end $$",
   "select set_config('my.memory', 'direct', false)",
   "select set_config('my.memory', 'local', true)",
-  "select nullif(current_setting('my.memory', true), '')",
+  "select current_setting('my.memory', true)",
   "select current_setting('work_mem'), current_user, session_user",
   "set work_mem = '5MB'; select 1/0",
   "set work_mem = '6MB'; show work_mem",
