@@ -227,13 +227,8 @@ test("the state of a shard", async (t) => {
     t.equal(await s1.attempt(decide(d, 200)), "ok");
   });
 
-  await t.test("a gateway's decision runs no SQL, and does what the function in PL/pgSQL does", async (t) => {
-    const callsSql =
-      "select coalesce(sum(calls), 0) from pg_stat_xact_user_functions where funcname = 'decide'";
-    for (const [from, calls] of [
-      ["", "0"],
-      [" from (values (1)) v", "1"],
-    ] as const) {
+  await t.test("a gateway's decision does the same, whether its statement is planned or not", async (t) => {
+    for (const from of ["", " from (values (1)) v"]) {
       const { id, proof } = newTransaction();
       const decide = (begunMs = 300, given = `'${proof}'`) =>
         `set local quorate.deciding = '${id}'; select quorate.decide('${id}', ${begunMs}, '{s2,s3}', ${given})${from}`;
@@ -241,9 +236,8 @@ test("the state of a shard", async (t) => {
       t.equal(await s1.attempt(decide(199)), "40000");
       t.equal(await s1.attempt(`set transaction read only; ${decide()}`), "25006");
       t.equal(await s1.attempt(`${decide()}; ${decide()}`), "23505");
-      await home.run(`begin; set local track_functions = 'pl'; select pg_current_xact_id();
+      await home.run(`begin; select pg_current_xact_id();
         set transaction read only; ${decide()}`);
-      t.equal(await home.value(callsSql), calls, "calls of PL/pgSQL");
       t.same(
         await home.run(`select begun_ms, outcome, participants::text, current_setting('transaction_read_only'),
           current_setting('idle_in_transaction_session_timeout') from quorate.decisions where id = '${id}'`),

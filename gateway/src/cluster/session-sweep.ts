@@ -69,6 +69,10 @@ export class SessionSweep {
       return;
     }
     if (verdict.kind === "cancel" && server !== undefined) {
+      // The leader may be holding a BEGIN. After its failure the rest of the transaction would commit by itself.
+      if (server.cancels.isHeld && session.request?.begins === true) {
+        return;
+      }
       if (server.cancels.reason === undefined) {
         server.cancels.because(verdict.error);
         this.#clients.cancelRequest(branch, server);

@@ -101,7 +101,9 @@ export function serverLost(
     return;
   }
   const loss = lossOf(branch, server, lastError !== undefined);
-  const row = lossRowOf(loss);
+  const usual = lossRowOf(loss);
+  const losesState = usual.remedy === "unknown" && mayHaveCommittedState(session, server);
+  const row = losesState ? lossRowOf({ ...loss, tied: true }) : usual;
   undoNames(server.ledger, server.ledger.length, branch);
   // It was asked for a description, or what a request that waits to be repeated may have written.
   const wasAsked = row.remedy === "another server" || (session.request?.waiting !== undefined && !loss.tied);
@@ -165,10 +167,10 @@ function fateOf(branch: Branch, server: Connection): RequestState {
 
 /** The lost requests may have committed a change of the session, which no other server would have. */
 function mayHaveCommittedState({ link, transaction }: Session, { verdict, ledger }: Connection): boolean {
-  if (link.whole !== undefined || verdict === undefined || verdict.committed === "nothing") {
+  if (link.whole !== undefined) {
     return false;
   }
-  return verdict.committed === "something"
+  return verdict?.committed === "something"
     ? verdict.mayLeaveState
     : (transaction?.changes.length ?? 0) > 0 || ledger.mayDo("set") || ledger.mayDo("reset-all");
 }
@@ -185,7 +187,6 @@ function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
       told ||
       request?.hidesBegin === true ||
       !branch.survives(server) ||
-      mayHaveCommittedState(session, server) ||
       (phase.kind === "looking" && branch.pinning.none),
     transaction: server.status === txIdle ? "none" : "open",
     requests: server.ledger.countReady(),

@@ -74,12 +74,12 @@ export async function startProductionStage(t: Teardown, random: Random, killShar
   });
   let leader = 0;
   let term = 0;
-  const awaitNextTerm = async () => {
+  const awaitTermAfter = async (earlier: number) => {
     const limits = { timeoutMs: 120_000, intervalMs: 150 };
     await cluster.waitForPicture(
       "a new leader with two followers",
       (picture) => {
-        if (picture.leader === null || picture.term <= term) {
+        if (picture.leader === null || picture.term <= earlier) {
           return false;
         }
         leader = ids.indexOf(picture.leader);
@@ -93,7 +93,19 @@ export async function startProductionStage(t: Teardown, random: Random, killShar
       renew();
     }
   };
-  await awaitNextTerm();
+  await awaitTermAfter(0);
+  // An overloaded machine may change the leader by itself.
+  let search: Promise<void> | undefined;
+  const findLeader = (error: { code?: string }): never => {
+    if (error.code === "22012") {
+      search ??= awaitTermAfter(term - 1)
+        .catch(() => {})
+        .finally(() => {
+          search = undefined;
+        });
+    }
+    throw error;
+  };
   const tls = createSecureContext({ ca: cluster.authority });
   return {
     gateways: ids.map((id) => ({ port: cluster.node(id).ports.pooler ?? 0, tls })),
@@ -105,14 +117,18 @@ export async function startProductionStage(t: Teardown, random: Random, killShar
         return (await admin.query(text)).rows;
       }
       // A former leader that is a follower by now would answer with old rows, so the first statement fails there.
-      const results = await admin.query({
-        text: `select 1 / (not pg_is_in_recovery())::int; ${text}`,
-        rowMode: "array",
-      });
+      const results = await admin
+        .query({
+          text: `select 1 / (not pg_is_in_recovery())::int; ${text}`,
+          rowMode: "array",
+        })
+        .catch(findLeader);
       return (results as unknown as pg.QueryArrayResult[]).at(-1)?.rows ?? [];
     },
     async changeLeader(ready) {
       const kills = random.chance(killShare);
+      await search;
+      const before = term;
       if (kills) {
         await ready();
         killTree(cluster.postmasterPid(ids[leader] as string));
@@ -128,7 +144,7 @@ export async function startProductionStage(t: Teardown, random: Random, killShar
         await Promise.race([command, ...outputs.map((each) => once(each, "data"))]);
         await Promise.all([ready(), command]);
       }
-      await awaitNextTerm();
+      await awaitTermAfter(before);
       return kills ? "kill" : "switchover";
     },
   };

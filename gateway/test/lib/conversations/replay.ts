@@ -171,7 +171,7 @@ export class Replay {
   /** The statements of a simple query that were answered before its error have run. */
   #failAt(exchange: Exchange): void {
     const done = this.#view.executedBy(exchange.message).slice(0, tagsOf(exchange));
-    if (done.length === 0) {
+    if (done.length === 0 || done[0]?.includes("from stdin")) {
       this.#hide([failure, say.sync]);
     } else {
       this.steps.push({
