@@ -64,7 +64,7 @@ const otherWords = ["nothing", "time", "alone", "own-network"];
 
 export function checkOf(file: string, text = readFileSync(path.join(repoRoot, file), "utf8")): Check {
   const header = /^(\/\/.*\n)*/.exec(text)?.[0] ?? "";
-  const line = (key: string) => new RegExp(`^// ${key}:(.*)$`, "m").exec(header)?.[1]?.trim();
+  const line = (key: string) => new RegExp(`^// ${key}:(.*)$`, "im").exec(header)?.[1]?.trim();
   if (/^\/\/ (needs|timeout):/m.test(text.slice(header.length))) {
     throw new Error(`${file}: the lines "// needs:" and "// timeout:" must be the first of the file`);
   }

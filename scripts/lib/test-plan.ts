@@ -73,8 +73,12 @@ export function choose(options: Options, checks: readonly Check[], root: string)
     return inside.filter(isWanted);
   }
   const chosen = paths.length === 0 ? checks.filter(isWanted) : paths.flatMap(named);
+  const unique = [...new Map(chosen.map((check) => [check.name, check])).values()];
+  if (index > Math.max(1, unique.length)) {
+    throw new Error(`part ${index} of ${count} is empty, because only ${unique.length} checks are chosen`);
+  }
   // Measured times differ between machines, so only the guesses may divide the checks.
-  return [...new Map(chosen.map((check) => [check.name, check])).values()]
+  return unique
     .sort((a, b) => guessedSeconds(b) - guessedSeconds(a))
     .filter((_, at) => at % count === index - 1);
 }

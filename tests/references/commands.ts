@@ -15,7 +15,7 @@ const otherNames: Readonly<Record<string, readonly [of: string, text: string]>> 
     "import",
     "run the checks of --dry-run, without showing the steps, and exit with code 1 if something blocks the import",
   ],
-  "fleet psql": ["psql", "this command with --superuser --tenant DATABASE, which wakes the database first"],
+  "fleet psql": ["psql", "wake a database of a fleet, and open psql there as its superuser"],
   "fleet suspend": [
     "cluster suspend",
     "the same for a fleet's database, but only once: afterwards, its usual idle time applies again",
@@ -23,7 +23,7 @@ const otherNames: Readonly<Record<string, readonly [of: string, text: string]>> 
   "fleet resume": ["cluster resume", 'wake a fleet\'s database, without taking back a "cluster suspend"'],
   "node restart": [
     "cluster restart",
-    "restart one node at once, also while other nodes are down or the switchover fails, so writes may have to wait for it",
+    "restart one node, after a switchover if it leads. It also does so while other nodes are down or the switchover fails, so writes may have to wait for it",
   ],
   "web status": [
     "status",
