@@ -1,7 +1,7 @@
 // needs: postgres, earlier-release, alone
 /**
  * Two shards on machines of the last release get this one while clients transfer money between them. It prints how long
- * they have waited (docs/upgrade.md). upgrade-shards-killed.slow.test.ts also kills the command in the pause.
+ * they have waited (docs/upgrade.md). upgrade-shards-killed.slow.test.ts also kills the command.
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -10,6 +10,7 @@ import path from "node:path";
 import { createInterface } from "node:readline";
 import { killTree, messageOf, run, runningRelease, sleep } from "@quorate/common";
 import { sqlVersion } from "@quorate/common/upgrade-window.ts";
+import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, quorateBin } from "@quorate/lab/clusters/cluster.ts";
 import {
@@ -23,7 +24,14 @@ import t, { type Test } from "tap";
 import { LoopbackMachines } from "./lib/loopback-machines.ts";
 import { valuesAt } from "./shards/lib/growth.ts";
 
-const kills = process.env["QUORATE_KILLS"] !== undefined;
+/**
+ * The command is killed when it prints the first of these lines, is run again, and is killed at the next one. An election
+ * follows the last line at once. After that kill, the cluster must finish the job by itself.
+ */
+const kills =
+  process.env["QUORATE_KILLS"] === undefined
+    ? [undefined]
+    : ["runs Quorate", "the gateways hold", "holds new transactions"];
 const perShard = 2;
 const machines = Array.from({ length: 2 * perShard }, (_, at) => at + 1);
 const restMs = 20;
@@ -86,6 +94,29 @@ async function copyOf(test: Test, release: BuiltRelease): Promise<BuiltRelease> 
   return { ...release, root, node: path.join(root, path.relative(release.root, release.node)) };
 }
 
+/** Returns the command's exit code and signal. */
+function runCommand(
+  dir: string,
+  killAt: string | undefined,
+  heard: (line: string) => void,
+): Promise<unknown[]> {
+  const command = spawn(process.execPath, [quorateBin, "cluster", "upgrade", "--dir", dir]);
+  for (const input of [command.stdout, command.stderr]) {
+    createInterface({ input }).on("line", (line) => {
+      if (
+        killAt !== undefined &&
+        line.includes(killAt) &&
+        command.pid !== undefined &&
+        command.exitCode === null
+      ) {
+        killTree(command.pid);
+      }
+      heard(line);
+    });
+  }
+  return once(command, "close");
+}
+
 async function upgradeShards(test: Test): Promise<void> {
   const earlier = await copyOf(test, await ensureRelease(lastRelease));
   const on = await LoopbackMachines.start(test, perShard, false, earlier);
@@ -121,35 +152,33 @@ async function upgradeShards(test: Test): Promise<void> {
   test.has(await quorate("node", "install-over", earlier.root), { code: 0 });
   on.release = undefined;
 
-  const command = spawn(process.execPath, [quorateBin, "cluster", "upgrade", "--dir", on.file(1)]);
-  const ended = once(command, "exit");
   const sinceMs = performance.now();
-  for (const input of [command.stdout, command.stderr]) {
-    createInterface({ input }).on("line", (line) => {
-      console.log(`# ${Math.round(performance.now() - sinceMs)} ms: ${line}`);
-      if (line.includes("the gateways hold")) {
-        console.log(
-          `# the longest transfers before the pause: ${payers.map(({ longestMs }) => Math.round(longestMs))} ms`,
-        );
-        for (const payer of payers) {
-          payer.longestMs = 0;
-        }
+  let hasPaused = false;
+  const heard = (line: string): void => {
+    console.log(`# ${Math.round(performance.now() - sinceMs)} ms: ${line}`);
+    if (!hasPaused && line.includes("the gateways hold")) {
+      hasPaused = true;
+      console.log(
+        `# the longest transfers before the pause: ${payers.map(({ longestMs }) => Math.round(longestMs))} ms`,
+      );
+      for (const payer of payers) {
+        payer.longestMs = 0;
       }
-      if (kills && line.includes("holds new transactions") && command.exitCode === null) {
-        killTree(command.pid ?? 0);
-      }
-    });
+    }
+  };
+  for (const killAt of kills) {
+    const wanted = killAt === undefined ? [0, null] : [null, "SIGKILL"];
+    if (!test.same(await runCommand(on.file(1), killAt, heard), wanted, killAt ?? "the command ends")) {
+      return;
+    }
   }
-  if (!test.same(await ended, kills ? [null, "SIGKILL"] : [0, null])) {
-    return;
-  }
-  if (kills) {
-    // A kill in the middle of an election leaves no leader for a few seconds, and the command needs one.
-    const leads = async (shard: string): Promise<boolean> =>
-      JSON.parse((await on.run(1, `status --shard ${shard} --json`)).stdout).leader !== null;
-    await on.until("leaders", async () => (await Promise.all(["main", "s2"].map(leads))).every(Boolean));
-    await on.done(1, "cluster upgrade");
-  }
+  await goOn();
+  const upgrades = async (): Promise<string[]> =>
+    JSON.parse(await on.done(1, "job list --json")).jobs.flatMap(({ command, state }: JobStatus) =>
+      command.includes("cluster upgrade") ? [state] : [],
+    );
+  await on.until("the end of the job", async () => !(await upgrades()).includes("running"));
+  test.same(await upgrades(), ["done"], "one job has done it all");
   test.same([...(await versions())], [`${sqlVersion} ${sqlVersion}`], "all nodes have this release");
   await goOn();
   await Promise.all(payers.map((each) => each.stop()));

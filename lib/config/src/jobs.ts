@@ -96,6 +96,20 @@ export const maxJobAttempts = 3;
 /** In a job's memory: it has left the rest of its work to the orchestrators, so their repairs don't wait for it. */
 export const waitsForRepairKey = "waits for a repair";
 
+/**
+ * In a job's memory: clients wait for its next steps. Those steps must be safe even if two runners take them at once,
+ * because the leader then replaces a silent runner before that runner's own lease has run out.
+ */
+export const holdsClientsKey = "holds clients";
+/** A gateway holds a request for 30 s, which must also cover an election and the start of a controller. */
+const maxSilenceWhileHoldingMs = 5_000;
+
+export const holdsClients = ({ memory }: Pick<Job, "memory">): boolean => memory[holdsClientsKey] === true;
+
+/** How long the leader waits for a heartbeat before another runner may take over. */
+export const maxSilenceMs = (job: Pick<Job, "runner" | "memory">): number =>
+  Math.min(job.runner.leaseMs, holdsClients(job) ? maxSilenceWhileHoldingMs : Infinity);
+
 export const runningJob = (jobs: readonly Job[]): Job | undefined =>
   jobs.find(({ state }) => state === "running");
 

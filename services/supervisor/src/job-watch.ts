@@ -1,7 +1,7 @@
 /** Starts a controller for a job of this directory whose runner is gone. Without jobs it only reads one directory. */
 import { fileURLToPath } from "node:url";
 import { ChildRunner, type Logger, sleep } from "@quorate/common";
-import type { ControllerRequest } from "@quorate/config/jobs.ts";
+import { type ControllerRequest, maxSilenceMs } from "@quorate/config/jobs.ts";
 import { orphanOf, readRequests } from "@quorate/control/jobs/requests.ts";
 import { homeDirOf, openCluster } from "@quorate/control/providers/local/files.ts";
 
@@ -19,7 +19,7 @@ export async function watchJobs(dir: string, log: Logger, signal: AbortSignal): 
         const target = { dir: homeDirOf(cluster), ...(shard !== undefined && { shard }) };
         const main = fileURLToPath(import.meta.resolve("@quorate/control/jobs/controller-main.ts"));
         const asked: ControllerRequest = { id, name, input, target };
-        controller.demand([main, JSON.stringify(asked)], job.runner.leaseMs);
+        controller.demand([main, JSON.stringify(asked)], maxSilenceMs(job));
       }
     }
   };

@@ -32,6 +32,13 @@ type Known = {
   readonly looks: number;
 };
 
+/** A database that has been looked at in this round, and serves its clients. */
+type Visit = { readonly database: Database; readonly finding: Finding; readonly isShard: boolean };
+
+type MayUpdate = () => Promise<boolean>;
+
+const isStillClosed = ({ finding }: Known): boolean => finding.kind === "failing" && finding.isClosed;
+
 /**
  * `waits` means waiting for other nodes, and `busy` for a lock or a worker. With `fails`, a person must probably act.
  * `closed` means that a sharded database serves nobody until its update has worked.
@@ -113,10 +120,17 @@ export class UpdateRounds {
     // A copy of a template may have appeared before the template was updated.
     const visited = new Set<number>();
     for (let pass = 0; pass < 2; pass += 1) {
+      // Clients wait for closed databases, so all of those are opened before anything else is done.
+      const visits: (Visit | undefined)[] = [];
       for (const database of await this.#list(catalog)) {
         if (goesOn() && !visited.has(database.oid)) {
           visited.add(database.oid);
-          await this.#visit(catalog, database, mayUpdate, goesOn);
+          visits.push(await this.#open(catalog, database, mayUpdate));
+        }
+      }
+      for (const visit of visits) {
+        if (visit !== undefined && goesOn()) {
+          await this.#finish(catalog, visit, mayUpdate, goesOn);
         }
       }
     }
@@ -149,56 +163,83 @@ export class UpdateRounds {
     return databases;
   }
 
-  async #visit(
-    catalog: Catalog,
-    database: Database,
-    mayUpdate: () => Promise<boolean>,
-    goesOn: () => boolean,
-  ): Promise<void> {
-    const { nowMs, logger } = this.#options;
+  /** Looks at a database if that is due, and updates it if it is closed. Returns what is left to do. */
+  async #open(catalog: Catalog, database: Database, mayUpdate: MayUpdate): Promise<Visit | undefined> {
     const known = this.#known.get(database.oid);
     const isSettled = known?.finding.kind === "current" || known?.finding.kind === "newer";
     const isStale =
       known === undefined ||
-      (known.database.writes !== database.writes && nowMs() - known.atMs >= lookAgainMs(known.looks));
+      (known.database.writes !== database.writes &&
+        this.#options.nowMs() - known.atMs >= lookAgainMs(known.looks));
     if (!isStale && (isSettled || (known.finding.kind === "outdated" && !(await mayUpdate())))) {
-      return;
+      return undefined;
     }
-    let finding: Finding;
     let isClosed = false;
     try {
       const versions = await catalog.versionsIn(database);
       const shard = versions.quorate_sharding;
-      finding = findingOf(versions, this.#library);
+      let finding = findingOf(versions, this.#library);
       if (shard !== undefined && compareSqlVersions(shard, sqlVersion) < 0) {
         isClosed = shard !== this.#library;
         await this.#prepareShard(catalog, database, versions);
       }
       // A shard serves nobody before its update, so that can't wait for nodes that are down.
-      if (finding.kind === "outdated" && (isClosed || (await mayUpdate()))) {
-        await catalog.update(database, finding.extensions, this.#library);
-        logger.info({ database: database.name, version: this.#library }, "the extensions were updated");
-        finding = { kind: "current" };
-        isClosed = false;
+      if (finding.kind === "outdated" && isClosed) {
+        finding = await this.#update(catalog, database, finding.extensions);
       }
-      if (finding.kind === "current" && versions.quorate_sharding !== undefined) {
+      if (known !== undefined && isStillClosed(known)) {
+        this.#known.delete(database.oid);
+      }
+      return { database, finding, isShard: shard !== undefined };
+    } catch (error) {
+      this.#noteFailure(database, error, isClosed);
+      return undefined;
+    }
+  }
+
+  /** Does the work for which no client waits. If it is interrupted, the next round repeats it. */
+  async #finish(catalog: Catalog, visit: Visit, mayUpdate: MayUpdate, goesOn: () => boolean): Promise<void> {
+    const { database, isShard } = visit;
+    let { finding } = visit;
+    try {
+      if (finding.kind === "outdated" && (await mayUpdate())) {
+        finding = await this.#update(catalog, database, finding.extensions);
+      }
+      if (finding.kind === "current" && isShard) {
+        // A conversion can take long, and would put off the next attempt to open another database.
+        if (this.#known.values().some(isStillClosed)) {
+          this.#known.delete(database.oid);
+          return;
+        }
         await catalog.convertTables(database, goesOn);
         if (!goesOn()) {
           return;
         }
       }
+      this.#note(database, finding);
     } catch (error) {
-      finding = {
-        kind: "failing",
-        why: messageOf(error),
-        isBusy: passing.has(codeOf(error) ?? ""),
-        isClosed,
-      };
-      if (!finding.isBusy && known?.finding.kind !== "failing") {
-        logger.warn({ database: database.name, err: error }, "the extensions can't be updated");
-      }
+      this.#noteFailure(database, error, false);
     }
-    this.#known.set(database.oid, { database, finding, atMs: nowMs(), looks: (known?.looks ?? 0) + 1 });
+  }
+
+  async #update(catalog: Catalog, database: Database, extensions: readonly string[]): Promise<Finding> {
+    const version = this.#library;
+    await catalog.update(database, extensions, version);
+    this.#options.logger.info({ database: database.name, version }, "the extensions were updated");
+    return { kind: "current" };
+  }
+
+  #note(database: Database, finding: Finding): void {
+    const looks = (this.#known.get(database.oid)?.looks ?? 0) + 1;
+    this.#known.set(database.oid, { database, finding, atMs: this.#options.nowMs(), looks });
+  }
+
+  #noteFailure(database: Database, error: unknown, isClosed: boolean): void {
+    const isBusy = passing.has(codeOf(error) ?? "");
+    if (!isBusy && this.#known.get(database.oid)?.finding.kind !== "failing") {
+      this.#options.logger.warn({ database: database.name, err: error }, "the extensions can't be updated");
+    }
+    this.#note(database, { kind: "failing", why: messageOf(error), isBusy, isClosed });
   }
 
   /** What can take long or fail. While the earlier library still runs, this is done before clients have to wait. */
@@ -220,7 +261,7 @@ export class UpdateRounds {
 
   #outcome(): Outcome {
     const findings = [...this.#known.values()].map(({ finding }) => finding);
-    if (findings.some((each) => each.kind === "failing" && each.isClosed)) {
+    if (this.#known.values().some(isStillClosed)) {
       return "closed";
     }
     if (findings.some((each) => each.kind === "failing" && each.isBusy)) {

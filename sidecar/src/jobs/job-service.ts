@@ -14,6 +14,7 @@ import {
   type JobChange,
   type JobOutput,
   type JobsView,
+  maxSilenceMs,
   runningJob,
 } from "@quorate/config/jobs.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -161,7 +162,7 @@ export class JobService implements Part {
     if (this.#lease?.key !== key) {
       this.#lease = { key, sinceMs: performance.now() };
     }
-    return performance.now() - this.#lease.sinceMs > job.runner.leaseMs;
+    return performance.now() - this.#lease.sinceMs > maxSilenceMs(job);
   }
 
   #view(): JobsView {
@@ -209,6 +210,6 @@ export class JobService implements Part {
     const target = { dir: config.dir, ...(shard !== undefined && { shard }) };
     const main = fileURLToPath(import.meta.resolve("@quorate/control/jobs/controller-main.ts"));
     const request: ControllerRequest = { id, name, input, target };
-    this.#controller.demand([main, JSON.stringify(request)], job.runner.leaseMs);
+    this.#controller.demand([main, JSON.stringify(request)], maxSilenceMs(job));
   }
 }

@@ -4,17 +4,69 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
 import { poll } from "@quorate/common";
+import { oldestPeer, sqlVersion } from "@quorate/common/upgrade-window.ts";
 import { compareSqlVersions } from "@quorate/config/sql-versions.ts";
 import { makeCluster } from "@quorate/lab/servers/cluster.ts";
 import { test } from "tap";
 import { builtInRoles } from "../../src/extensions/built-in-roles.ts";
-import { openCatalog } from "../../src/extensions/catalog-session.ts";
+import { type Catalog, openCatalog } from "../../src/extensions/catalog-session.ts";
 import { type PeerLibrary, UpdateRounds } from "../../src/extensions/update-rounds.ts";
 
 test("versions are compared as numbers", async (t) => {
   t.ok(compareSqlVersions("1.9", "1.10") < 0);
   t.ok(compareSqlVersions("2.0", "1.10") > 0);
   t.ok(compareSqlVersions("next", "1.10") > 0);
+});
+
+test("all closed databases are opened before the work for which no client waits", async (t) => {
+  const names = ["a plain one", "first shard", "second shard"];
+  const updated = new Set<string>();
+  const acts: string[] = [];
+  let locked: string | undefined;
+  const catalog: Catalog = {
+    libraryVersion: async () => sqlVersion,
+    databases: async () => names.map((name, oid) => ({ oid, name, writes: "0" })),
+    async versionsIn({ name }) {
+      const version = updated.has(name) ? sqlVersion : oldestPeer.sqlVersion;
+      return { quorate: version, ...(name.includes("shard") && { quorate_sharding: version }) };
+    },
+    ownIdsIn: async () => null,
+    checkTrust: async () => undefined,
+    async update({ name }) {
+      if (name === locked) {
+        throw Object.assign(new Error("lock timeout"), { code: "55P03" });
+      }
+      updated.add(name);
+      acts.push(`update ${name}`);
+    },
+    convertTables: async ({ name }) => void acts.push(`convert ${name}`),
+    complete: async () => 0,
+    end: async () => undefined,
+  };
+  const newRounds = (): UpdateRounds =>
+    new UpdateRounds({
+      roles: () => [],
+      peers: async () => [],
+      letHomeSkipIds: async () => undefined,
+      nowMs: () => 0,
+      logger: { info: () => undefined, warn: () => undefined },
+    });
+  const conversions = ["convert first shard", "convert second shard"];
+  t.equal(await newRounds().run(catalog, () => true), "done");
+  t.same(acts.splice(0), ["update first shard", "update second shard", "update a plain one", ...conversions]);
+
+  updated.clear();
+  locked = "second shard";
+  const rounds = newRounds();
+  t.equal(await rounds.run(catalog, () => true), "closed");
+  t.same(
+    acts.splice(0),
+    ["update first shard", "update a plain one"],
+    "no conversion delays the next attempt",
+  );
+  locked = undefined;
+  t.equal(await rounds.run(catalog, () => true), "done");
+  t.same(acts, ["update second shard", ...conversions]);
 });
 
 test("a leader updates its databases", async (t) => {

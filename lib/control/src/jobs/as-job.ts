@@ -3,7 +3,7 @@
  * jobs, or if no node can commit: then it may be the repair.
  */
 import { codeOf, messageOf, poll, sleep } from "@quorate/common";
-import { type Job, runningJob } from "@quorate/config/jobs.ts";
+import { holdsClients, type Job, runningJob } from "@quorate/config/jobs.ts";
 import type { z } from "zod";
 import type { Deployment } from "../deployment/deployment.ts";
 import { takeAwakePicture } from "../deployment/observe.ts";
@@ -164,9 +164,13 @@ export async function runAsJob(call: RowCall): Promise<object | undefined> {
   const seen = await findLeader(cluster, !isController);
   const store = storeOf(cluster, find, seen.address);
   const unfinished = runningJob(seen.jobs);
-  // The job itself may be why no node leads, as when it restarts a single node.
+  // The job itself may be why no node leads, as when it restarts a single node. One that holds clients must not be
+  // cancelled even if its runner has ended, because nobody would release them.
   const follows =
-    !isController && unfinished !== undefined && isSame(unfinished, job) && !hasEnded(unfinished.runner);
+    !isController &&
+    unfinished !== undefined &&
+    isSame(unfinished, job) &&
+    (holdsClients(unfinished) || !hasEnded(unfinished.runner));
   if (seen.isSupported && (seen.isLeader || (follows && (await hasLeaderSoon(store))))) {
     const driver = new JobDriver(job, placeOf(call, store), caller);
     return caller === undefined ? driveAtTerminal(driver) : driver.drive();

@@ -2,7 +2,7 @@
 import { randomUUID } from "node:crypto";
 import { readFileSync, readlinkSync } from "node:fs";
 import { isAlive, processFacts, sleep } from "@quorate/common";
-import type { Job, JobChange, JobOutput, Runner } from "@quorate/config/jobs.ts";
+import { type Job, type JobChange, type JobOutput, maxSilenceMs, type Runner } from "@quorate/config/jobs.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { cliErrors } from "../error-codes.ts";
 import type { Steps } from "./steps.ts";
@@ -173,9 +173,9 @@ export class Run implements Steps {
 
   async #beat(): Promise<void> {
     const { signal } = this.#closed;
-    const intervalMs = Math.min(maxBeatMs, this.#job.runner.leaseMs / 5);
     for (;;) {
-      await sleep(intervalMs, signal).catch(() => undefined);
+      const silenceMs = maxSilenceMs({ runner: this.#job.runner, memory: this.#memory });
+      await sleep(Math.min(maxBeatMs, silenceMs / 5), signal).catch(() => undefined);
       if (signal.aborted) {
         return;
       }

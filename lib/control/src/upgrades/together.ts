@@ -5,6 +5,7 @@
  */
 import { poll, runningRelease } from "@quorate/common";
 import { compareReleases, sqlVersion } from "@quorate/common/upgrade-window.ts";
+import { holdsClientsKey } from "@quorate/config/jobs.ts";
 import { type NodeId, noLsn, successors } from "@quorate/consensus";
 import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { askLeader } from "@quorate/proto/coordination/hand-over.ts";
@@ -44,7 +45,6 @@ const handOverSeconds = 2;
 const gatewayStartMs = 10_000;
 /** The statuses of a session follow a change within this time. */
 const newsMs = 2_000;
-const pauseKey = "the pause has begun";
 
 type Member = { readonly shard: Shard; readonly session: CohortSession };
 
@@ -91,13 +91,12 @@ async function needsPause(cluster: Deployment): Promise<boolean> {
   return all.some(({ versions }) => (versions.sql ?? sqlVersion) !== sqlVersion);
 }
 
-/** From then on some clients wait, so nothing may hold up the rest. A failover to an upgraded follower also begins it. */
-async function hasPauseBegun(members: readonly Member[]): Promise<boolean> {
-  return (
-    recall(pauseKey, z.boolean()) ??
-    (await Promise.all(members.map(describeLeader))).some((each) => each?.versions.sql === sqlVersion)
-  );
-}
+/** An earlier runner of this job has done all that comes before the pause. */
+const isPrepared = (): boolean => recall(holdsClientsKey, z.boolean()) !== undefined;
+
+/** Then some clients wait, so nothing may hold up the rest. A failover to an upgraded follower can cause that. */
+const hasUpgradedLeader = async (members: readonly Member[]): Promise<boolean> =>
+  (await Promise.all(members.map(describeLeader))).some((each) => each?.versions.sql === sqlVersion);
 
 const lacksSuccessor = ({ successor }: Succession): boolean => successor === undefined;
 
@@ -117,7 +116,7 @@ async function checkStandaloneGateways(home: Deployment, shards: readonly Shard[
 
 async function upgradeFollowers(members: readonly Member[]): Promise<void> {
   const check = async (): Promise<void> => {
-    if (await hasPauseBegun(members)) {
+    if (await hasUpgradedLeader(members)) {
       throw refuse("an upgraded node leads");
     }
   };
@@ -244,26 +243,32 @@ async function restartTheRest({ shard, session }: Member): Promise<void> {
   await tellOfUpdates(session, shard);
 }
 
-async function upgradeTogether(home: Shard, members: readonly Member[]): Promise<void> {
-  let gateways: Succession[];
+/** Does all that comes before the pause, and returns the gateways that have to be replaced. */
+async function prepare(home: Shard, members: readonly Member[]): Promise<Succession[]> {
   try {
     await upgradeFollowers(members);
     await upgradeSidecars(members);
     await onAll(members, getReady);
-    gateways = await awaitSuccessors(home, true);
+    return await awaitSuccessors(home, true);
   } catch (error) {
-    if (!(await hasPauseBegun(members))) {
+    if (!(await hasUpgradedLeader(members))) {
       throw error;
     }
-    await (recall(pauseKey, z.boolean()) ?? upgradeSidecars(members));
-    gateways = await awaitSuccessors(home, false);
+    await upgradeSidecars(members);
+    return awaitSuccessors(home, false);
   }
+}
+
+async function upgradeTogether(home: Shard, members: readonly Member[]): Promise<void> {
+  const gateways = await (isPrepared() ? successions(home) : prepare(home, members));
   await commitStep("the switchover of all shards");
-  await remember(pauseKey, true);
+  await remember(holdsClientsKey, true);
+  // The job isn't checked in the pause, because cancelling it there would leave the clients waiting. A second runner does
+  // no harm: a handover names its term, and a restart its postmaster.
   say("the gateways hold the clients of sharded databases, and all shards switch over");
   await callSuccessors(home, gateways);
-  betweenSteps();
   await onAll(members, switchOver);
+  await remember(holdsClientsKey, false);
   betweenSteps();
   for (const member of members) {
     await restartTheRest(member);
@@ -303,9 +308,11 @@ export async function upgradeCluster(
     );
     return steps;
   }
-  await prepareOwnMachine(cluster);
+  if (!isPrepared()) {
+    await prepareOwnMachine(cluster);
+  }
   await withMembers(shards, async (members) => {
-    if (!isResumed() && !(await hasPauseBegun(members))) {
+    if (!isResumed() && !(await hasUpgradedLeader(members))) {
       await checkStandaloneGateways(cluster, shards);
     }
     await upgradeTogether(cluster, members);
