@@ -69,8 +69,8 @@ class Payer {
         const made = await client.query("insert into transfers (payer) values ($1) returning id", [payer]);
         await client.query("commit");
         this.ids.push(made.rows[0].id);
-        this.longestMs = Math.max(this.longestMs, performance.now() - sinceMs);
         await reader.query("select credit from accounts where id = $1", [payer]);
+        this.longestMs = Math.max(this.longestMs, performance.now() - sinceMs);
         await sleep(restMs); // the pace of the load
       }
     };
@@ -173,6 +173,7 @@ async function upgradeShards(test: Test): Promise<void> {
     }
   }
   await goOn();
+  heard("the clients continue");
   const upgrades = async (): Promise<string[]> =>
     JSON.parse(await on.done(1, "job list --json")).jobs.flatMap(({ command, state }: JobStatus) =>
       command.includes("cluster upgrade") ? [state] : [],
