@@ -53,9 +53,16 @@ report_names(void)
 	struct config_generic **all;
 	int count;
 
-	if (likely(seen_count == guc_placeholders_made) || !can_be_carried || !quorate_reports_baseline())
+	if (likely(seen_count == guc_placeholders_made) || !quorate_reports_baseline())
 		return;
 	seen_count = guc_placeholders_made;
+
+	/* The gateway ignores the first report if its own statement has caused it. */
+	if (!can_be_carried)
+	{
+		quorate_note_lasting_state();
+		return;
+	}
 	all = get_guc_variables(&count);
 	initStringInfo(&names);
 	for (int i = 0; i < count && names.len <= MAX_NAMES_BYTES; i++)

@@ -15,7 +15,8 @@ function choose(idle: readonly Connection[], client: Waiter): number {
   for (let at = top; at >= stop; at--) {
     const { state } = idle[at] as Connection;
     const hasNames = baseline === undefined || state.placeholders.same(baseline.placeholders);
-    if (state.settings === settings && hasNames && state.suits(client.startup)) {
+    const hasDefaults = baseline?.defaults === undefined || state.defaults?.same(baseline.defaults) !== false;
+    if (state.settings === settings && hasNames && hasDefaults && state.suits(client.startup)) {
       return at;
     }
   }

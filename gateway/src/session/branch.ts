@@ -270,7 +270,10 @@ export class Branch implements Waiter {
     if (this.#own) {
       this.pinning.pin(pins.session);
     } else {
-      this.pool.known.noteGreeting(key, reported, defaults);
+      // The defaults may have changed while this login was under way.
+      if (!server.usage.isExpired) {
+        this.pool.known.noteGreeting(key, reported, defaults);
+      }
       this.letGo();
     }
     this.goOn();
