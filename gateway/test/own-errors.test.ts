@@ -177,6 +177,29 @@ t.test("a first EXECUTE that the server skips leaves the named statements as the
   }
 });
 
+t.test("DEALLOCATE ALL counts for the messages that are sent with it", async (t) => {
+  for (const before of ["select", "set local search_path = pg_catalog"]) {
+    for (const [next, wanted] of [
+      [[], "DEALLOCATE ALL 26000 E"],
+      [[parse("s", "select 2")], "DEALLOCATE ALL SELECT 1 T"],
+    ] as const) {
+      const { client } = await connected(t);
+      await ask(client, parse("s", "select 1"), sync());
+      await client.query(`begin; ${before}`);
+      const messages = [unsynced("deallocate all"), ...next, bind("", "s"), execute(""), sync()];
+      t.equal(await ask(client, ...messages), wanted, before);
+    }
+  }
+});
+
+t.test("an Execute of the portal that a failed query has left doesn't crash the server", async (t) => {
+  const { client } = await connected(t);
+  // The plan is large, so that its memory is given back after the error.
+  await client.query(`begin; ${"select 1 union all ".repeat(500)} select 1 / (random() * 0)::int`);
+  t.equal(await ask(client, execute(""), sync()), "25P02 E");
+  t.equal(await ask(client, query("rollback")), "ROLLBACK I");
+});
+
 t.test("a banned query that begins a block fails that block", async (t) => {
   const { setting, client } = await connected(t);
   const text = `begin; ${insert}`;

@@ -361,6 +361,21 @@ export class Ledger {
     return false;
   }
 
+  /** Whether this named statement will be gone when the server gets the next message. */
+  deallocates(statement: Statement): boolean {
+    for (let index = this.setsBack ? this.#length - 1 : -1; index >= 0; index--) {
+      if (this.kind(index) === owed.parse && this.statement(index) === statement) {
+        return false;
+      }
+      if (
+        this.facts(index)?.effects?.some(({ kind }) => kind === "deallocate-all" || kind === "discard-all")
+      ) {
+        return true;
+      }
+    }
+    return false;
+  }
+
   /** A COMMIT PREPARED or a ROLLBACK PREPARED is owed an answer. */
   get finishesPrepared(): boolean {
     for (let index = 0; index < this.#length; index++) {

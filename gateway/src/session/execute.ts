@@ -5,6 +5,7 @@ import { closeCompleteBytes } from "@quorate/wire/build.ts";
 import { fe, putInt32, txIdle } from "@quorate/wire/codec.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import { type FrontendMessage, target } from "@quorate/wire/frontend.ts";
+import type { Connection } from "../backend/connection.ts";
 import { owed } from "../backend/ledger.ts";
 import type { Statement } from "../backend/statements.ts";
 import { unparsed } from "../facts/statement-facts.ts";
@@ -24,6 +25,11 @@ const scratch = Buffer.allocUnsafeSlow(1024);
 
 /** A portal's name of this length fits into `scratch` with the rest of Bind's head. */
 const maxCopiedPortalBytes = 512;
+
+/** Where the client's own names stand on the server, that tells by itself. */
+const isUnknown = (session: Session, server: Connection, name: string, statement?: Statement): boolean =>
+  !session.branch.pinning.verbatim &&
+  (statement === undefined || (name !== "" && server.ledger.deallocates(statement)));
 
 export function handleBind(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
   const { at, portalAt, statementAt, statementEnd, rest: valuesAt, next, end } = message;
@@ -57,7 +63,7 @@ export function handleBind(session: Session, bytes: Buffer, message: FrontendMes
   if (mustDrain(session, server, name, statement)) {
     return blocked;
   }
-  if (statement === undefined && !session.branch.pinning.verbatim) {
+  if (isUnknown(session, server, name, statement)) {
     if (next > end) {
       return incomplete;
     }
@@ -137,7 +143,7 @@ export function handleDescribe(session: Session, bytes: Buffer, message: Fronten
     if (mustDrain(session, server, name, statement)) {
       return blocked;
     }
-    if (statement === undefined && !session.branch.pinning.verbatim) {
+    if (isUnknown(session, server, name, statement)) {
       return unknownStatement(session, server, bytes.utf8Slice(message.statementAt, message.statementEnd));
     }
     const outcome = statement && checkRows(session, server, statement);

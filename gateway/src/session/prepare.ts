@@ -58,7 +58,8 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
   request.parses(name);
   const previous = session.statements.get(name);
   const isThere = !pinning.verbatim || pinning.notMade?.get(name) === previous;
-  if (name !== "" && previous !== undefined && isThere && request.redo !== "sending") {
+  const isTaken = name !== "" && previous !== undefined && isThere && !server.ledger.deallocates(previous);
+  if (isTaken && request.redo !== "sending") {
     tryParse(server, text.body); // PostgreSQL looks at the name last, so other errors come first
     return fail(session, server, nameTaken(bytes, parse));
   }
@@ -161,7 +162,7 @@ export function nameOnServer(
 ): Buffer | undefined {
   const { pinning } = session.branch;
   if (name !== "" && pinning.verbatim) {
-    if (pinning.notMade?.get(name) === statement) {
+    if (pinning.notMade?.get(name) === statement && !server.ledger.deallocates(statement)) {
       // Perhaps it was made by an earlier try.
       const close = message(fe.close, Buffer.from(`S${name}\0`, "latin1"));
       send(server, Buffer.concat([close, parseAs(name, statement)]));
