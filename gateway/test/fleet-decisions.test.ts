@@ -5,11 +5,11 @@ import { test } from "tap";
 import { factsIfTooLarge, fleetLimits } from "../src/facts/large-texts.ts";
 import { Advances, originOf } from "../src/fleet/advances.ts";
 import { capacityOf, placeRefusal } from "../src/fleet/destination.ts";
-import { heaviest } from "../src/workers/memory.ts";
 import { MeteredLink } from "../src/fleet/metered-link.ts";
 import { Rounds, Share } from "../src/fleet/shares.ts";
 import { WatchLevel } from "../src/fleet/watch-level.ts";
 import { deadLink } from "../src/transport/transport.ts";
+import { heaviest } from "../src/workers/memory.ts";
 
 test("a map of 10,000 that follows batches of changes equals one that is read whole", async (t) => {
   const random = new Random(1);
