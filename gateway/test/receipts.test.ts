@@ -139,6 +139,15 @@ t.test("what has not committed is repeated, or called rolled back", async (t) =>
   t.same([told(piped.answer), piped.adds], ["1 2 C Z E40001 Z E40001 Z", 1]);
 });
 
+t.test("a query whose error the client has got is never repeated", async (t) => {
+  await n1.sql("create sequence tries");
+  const send = [query("insert into t values (1 / (nextval('tries') % 2 - 1))")];
+  const [error] = (await run({ send, adds: 0 })).answer;
+  await n1.sql("select nextval('tries')");
+  const { answer, adds } = await run({ send, adds: 0 }, 5 + (error?.body.length ?? 0));
+  t.same([told(answer), adds], ["E22012 Z", 0]);
+});
+
 t.test("a request that has committed a part is neither a success nor rolled back", async (t) => {
   for (const send of [
     [query("begin; select add(1); commit; select add(1) / 0")],

@@ -65,21 +65,18 @@ export function handleError(connection: Connection, bytes: Buffer, start: number
       return false;
     }
     answers.replace(errorBytes(dataType === undefined ? reason : { ...reason, dataType }));
-    if (head === owed.query || head === owed.functionCall) {
-      return false;
-    }
-    skipToSync(connection);
     answers.count();
+    if (head !== owed.query && head !== owed.functionCall) {
+      skipToSync(connection);
+    }
     return false;
   }
+  answers.count(); // A repeat might commit what the client knows to have failed.
   if (head === owed.query || head === owed.functionCall) {
     return true;
   }
   const passOn = isForClient(connection, bytes, start, end);
   skipToSync(connection);
-  if (passOn) {
-    answers.count();
-  }
   return passOn;
 }
 
@@ -119,7 +116,6 @@ function isForClient(connection: Connection, bytes: Buffer, start: number, end: 
   // It names a shared statement: the client gets it with its own name.
   const text = bytes.utf8Slice(start + 5, end).replace(sharedName, ledger.name(0) ?? "");
   answers.replace(message(be.error, text));
-  answers.count();
   return false;
 }
 

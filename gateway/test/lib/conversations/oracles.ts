@@ -8,12 +8,14 @@ const maxReplays = 400;
 
 /**
  * A Describe that fails may or may not have told the parameters before. An error's context names a function by the search
- * path with which its process first called it, and the reference reuses its processes, too.
+ * path with which its process first called it, and the reference reuses its processes, too. A client's
+ * Parse that breaks a COPY may reach the server behind a Close.
  */
 export function comparable(lines: readonly string[]): string[] {
   return lines
     .filter((line, at) => !(line.startsWith("t ") && lines[at + 1]?.startsWith("E ")))
-    .map((line) => line.replace("|WPL/pgSQL function public.", "|WPL/pgSQL function "));
+    .map((line) => line.replace("|WPL/pgSQL function public.", "|WPL/pgSQL function "))
+    .map((line) => line.replace(/unexpected message type 0x\w+/, "unexpected message type"));
 }
 
 function linesOf({ message, answers, parameters }: Exchange, partly: boolean, like: Exchange): string[] {
