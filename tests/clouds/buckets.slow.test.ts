@@ -33,6 +33,9 @@ test("up, a second repository, expiry, verification and restores", async (t) => 
   await valuesAt(url, "insert into marks values ('b')");
   writeFileSync(place("backup.json"), await run("secret", "backup"));
 
+  writeFileSync(place("retention.json"), JSON.stringify({ retention: { full: 1 } }));
+  await run("backup", "set", place("retention.json"));
+
   for (const which of ["first", "second"]) {
     const chosen = ["--repository", which];
     const labels = async (): Promise<string[]> =>
@@ -41,10 +44,9 @@ test("up, a second repository, expiry, verification and restores", async (t) => 
       );
     const [oldest = ""] = await labels();
     await run("backup", "now", "--type", "full", ...chosen);
-    await run("backup", "now", "--type", "full", ...chosen);
     t.same(
       [(await labels()).length, (await labels()).includes(oldest)],
-      [2, false],
+      [1, false],
       `${which}: the oldest has expired`,
     );
     await run("backup", "verify", ...chosen);

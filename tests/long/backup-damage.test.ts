@@ -69,7 +69,7 @@ async function badPage(t: Test, cluster: TestCluster): Promise<void> {
   });
   const full = () => quorate("backup", "now", "--type", "full", "--dir", cluster.dir);
   t.match(await full(), { code: 0 });
-  const [, sound] = await listOf(cluster);
+  const [first, sound] = await listOf(cluster);
   const node = sound?.node ?? "";
   const fileOn = (id: string): string => path.join(paths.node(cluster.dir, id), "data", file);
   // Postgres would overwrite the damage if it had yet to write the page.
@@ -93,9 +93,9 @@ async function badPage(t: Test, cluster: TestCluster): Promise<void> {
   t.match(refused.stderr, named, "the command names node and table");
   const label = /backup (\S+) has damaged/.exec(refused.stderr)?.[1] ?? "";
   const after = await replacement(cluster, label);
-  t.same(statesOf(after), ["sound full", "damaged full", "sound full"], "the damaged one isn't counted");
-  t.equal(after[0]?.label, sound?.label);
-  t.not(after[2]?.node, node, "the next one comes from another node");
+  t.same(statesOf(after), ["sound full", "sound full", "damaged full", "sound full"]);
+  t.same([after[0]?.label, after[1]?.label], [first?.label, sound?.label], "the last days stay restorable");
+  t.not(after[3]?.node, node, "the next one comes from another node");
   const alarm = await poll(
     async () => (await eventsOf(cluster, "backup_alarm")).find((each) => named.test(each.reason)),
     { what: "the alarm's event", timeoutMs: 60_000 },
@@ -106,7 +106,7 @@ async function badPage(t: Test, cluster: TestCluster): Promise<void> {
   await t.resolves(
     poll(isCounted, { what: "the damaged backup in the leader's metrics", timeoutMs: 120_000 }),
   );
-  const fromOldest = ["restore", "latest", "--dry-run", "--backup-set", sound?.label ?? ""];
+  const fromOldest = ["restore", "latest", "--dry-run", "--backup-set", first?.label ?? ""];
   t.match(await quorate(...fromOldest, "--dir", cluster.dir), { code: 0 }, "the oldest has its WAL");
   await t.rejects(
     restoreCluster(t, cluster, ["latest", "--backup-set", label, "--check"]),
@@ -119,13 +119,13 @@ async function badPage(t: Test, cluster: TestCluster): Promise<void> {
 }
 
 async function badFile(t: Test, cluster: TestCluster): Promise<void> {
-  const [oldest, , newest] = await listOf(cluster);
+  const [oldest, , , newest] = await listOf(cluster);
   const label = newest?.label ?? "";
   spoil(inRepository(cluster, `backup/*/${label}/bundle/1`), 5_000);
   const verified = await quorate("backup", "verify", "--dir", cluster.dir);
   t.match(verified.stderr, new RegExp(`backup ${label}: checksum invalid: 1`));
   const after = await replacement(cluster, label);
-  t.same(statesOf(after), ["sound full", "damaged full", "broken full", "sound full"]);
+  t.same(statesOf(after), ["sound full", "sound full", "damaged full", "broken full", "sound full"]);
   t.equal(after[0]?.label, oldest?.label, "the broken one doesn't push it out");
 }
 

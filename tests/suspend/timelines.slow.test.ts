@@ -105,7 +105,9 @@ t.test("backups, and the files of the archive", async (t) => {
   await age(cluster, 36_000);
   const archived = () => historiesIn(path.join(cluster.dir, "backup"));
   t.ok(archived().some((name) => name < historyFileName(36_000)));
-  await done(t, cluster, "backup", "now", "--type", "full");
+  const change = path.join(cluster.dir, "retention.json");
+  writeFileSync(change, JSON.stringify({ retention: { full: 1 } }));
+  await done(t, cluster, "backup", "set", change);
   await done(t, cluster, "backup", "now", "--type", "full");
   t.ok(
     archived().every((name) => timelineOf(name) > 36_000),

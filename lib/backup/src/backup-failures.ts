@@ -26,7 +26,7 @@ const patterns: readonly Pattern[] = [
     match:
       /No space left on device|Disk quota exceeded|ENOSPC|EntityTooLarge|QuotaExceeded|XMinioStorageFull/i,
     says: "the repository is full",
-    todo: 'free some space there, or lower backup.retention with "quorate backup set"; archiving then continues by itself',
+    todo: 'free some space there, or keep fewer days (backup.retention.days) with "quorate backup set"; archiving then continues by itself',
   },
   {
     code: "certificate_refused",

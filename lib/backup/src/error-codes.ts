@@ -77,7 +77,7 @@ export const backupErrors = defineErrors({
   },
   repository_full: {
     means: "The disk or storage of the backup repository is full.",
-    todo: "Free some space, or keep fewer backups (backup.retention). Archiving then continues by itself.",
+    todo: "Free some space, or keep backups for fewer days (backup.retention.days). Archiving then continues by itself.",
   },
   repository_unreachable: {
     means: "The backup repository can't be reached or written.",

@@ -6,6 +6,8 @@ import type { Backup } from "./repository-info.ts";
 import { timelineOf } from "./wal-archive.ts";
 
 const dayMs = 86_400_000;
+/** A retention by number keeps at least these days, because people make extra backups just when they need the past. */
+const minDays = 7;
 /** So one can be restored on request while the next attempt replaces the other. */
 const keptDamaged = 2;
 const maxAttempts = 32;
@@ -74,7 +76,11 @@ function olderThan(days: number, { backups, nowMs }: ExpiryInput): (backup: Back
 /** The oldest of these full backups that retention keeps; undefined: there aren't enough of them yet. */
 function oldestKept(fulls: readonly Backup[], input: ExpiryInput): Backup | undefined {
   const { days, full } = input.retention;
-  return days === undefined ? fulls.at(-full) : fulls.findLast(olderThan(days, input));
+  if (days !== undefined) {
+    return fulls.findLast(olderThan(days, input));
+  }
+  // A user who keeps only one full backup has chosen to give up the past at each of them.
+  return full === 1 ? fulls.at(-1) : fulls.slice(0, 1 - full).findLast(olderThan(minDays, input));
 }
 
 /**

@@ -14,11 +14,11 @@ function appended(backups: readonly Backup[], day: number, change: Partial<Backu
   return [...backups, testBackup({ startedAtMs: day * dayMs, ...prior, ...change })];
 }
 
-/** One a day. "F2!" has damaged pages, "F2?" is broken. */
+/** Eight days lie between them, so that a retention by number decides alone. "F2!" has damaged pages, "F2?" is broken. */
 function backupsOf(text: string): Backup[] {
   return text.split(" ").reduce<Backup[]>(
-    (backups, label, day) =>
-      appended(backups, day, {
+    (backups, label, at) =>
+      appended(backups, at * 8, {
         label,
         type: types[label[0] as keyof typeof types],
         damaged: /[!?]/.test(label),
@@ -34,7 +34,7 @@ function expired(text: string, change: Partial<ExpiryInput> = {}): string {
   const plan = planExpiry({
     backups,
     retention: { full: 2 },
-    nowMs: backups.length * dayMs,
+    nowMs: backups.length * 8 * dayMs,
     accepted,
     ...change,
   });
@@ -51,8 +51,25 @@ test("only sound backups count", async (t) => {
   t.equal(expired("F1 F2? F3"), "");
   t.equal(expired("F1 F2! F3 F4"), "F1 F2!");
   t.equal(expired("F1 F2 F3 F4!"), "", "nothing sound goes after a backup that isn't accepted");
-  t.equal(expired("F1 F2 F3! F4 F5", { retention: { full: 2, days: 2 } }), "F1");
+  t.equal(expired("F1 F2 F3! F4 F5", { retention: { full: 2, days: 16 } }), "F1");
   t.equal(expired("F1 D1 Ia D2 D3! D4", { retention: { full: 2, diff: 2 } }), "D1 Ia");
+});
+
+test("no backup expires what the last seven days need", async (t) => {
+  /** Full backups on these days. The last one has just been made. */
+  const expiredOf = (retention: ExpiryInput["retention"], ...days: number[]): string => {
+    const backups = days.map((day, at) => testBackup({ label: `F${at}`, startedAtMs: day * dayMs }));
+    return expired("F", { backups, retention, nowMs: (days.at(-1) ?? 0) * dayMs + 1e6 });
+  };
+  t.equal(expiredOf({ full: 2 }, 0, 7, 14, 16, 16.1), "F0", "two by hand");
+  t.equal(expiredOf({ full: 3 }, 0, 7, 14, 16, 16.1, 16.2), "F0", "a higher number");
+  t.equal(expiredOf({ full: 2 }, 0, 0.1, 0.2, 0.3), "", "a young cluster");
+  t.equal(expiredOf({ full: 2 }, 0, 1, 2, 400, 400.1), "", "a clock that has jumped ahead");
+  t.equal(expiredOf({ full: 2 }, 0, 7, 14), "F0", "the usual schedule keeps two");
+  t.equal(expiredOf({ full: 2 }, 7, 14, 16, 16.1, 21, 28), "F0 F1 F2 F3", "the extra ones go later");
+  t.equal(expiredOf({ full: 4 }, 0, 7, 14, 21, 28), "F0", "the number still counts");
+  t.equal(expiredOf({ full: 1 }, 0, 0.1), "F0", "the user has asked for only the newest");
+  t.equal(expiredOf({ full: 2, days: 1 }, 0, 1, 2, 3), "F0 F1", "or for fewer days");
 });
 
 test("a recovery doesn't shorten the time for which the moments before it can be restored", async (t) => {
@@ -113,7 +130,7 @@ test("broken replacements don't push out those that may be called broken by mist
   const backups = backupsOf("F1? F2? F3? F4? F5? F6").map((each, at) =>
     at < 2 ? each : { ...each, damagedBefore: ["n2"] },
   );
-  const { expired } = planExpiry({ backups, retention: { full: 2 }, nowMs: 6 * dayMs, accepted: true });
+  const { expired } = planExpiry({ backups, retention: { full: 2 }, nowMs: 48 * dayMs, accepted: true });
   t.same(
     expired.map(({ label }) => label),
     ["F3?"],
@@ -151,13 +168,18 @@ test("a year of backups, with spells of damage", async (t) => {
       });
       soundFulls += Number(type === "full" && fault === "none");
       const plan = planExpiry({ backups, retention, nowMs: day * dayMs, accepted: fault === "none" });
+      const reachesBack = (): boolean =>
+        backups.some((each) => isSound(each) && each.type === "full" && each.stoppedAtMs < (day - 7) * dayMs);
+      const mustReachBack = retention.full > 1 && reachesBack();
       backups = backups.filter((each) => !plan.expired.includes(each));
       const kept = backups.filter((each) => isSound(each) && each.type === "full").length;
       const orphan = backups.some(
         ({ prior }) => prior !== undefined && !backups.some(({ label }) => label === prior),
       );
       if (
-        kept !== Math.min(soundFulls, retention.full) ||
+        kept < Math.min(soundFulls, retention.full) ||
+        kept > (retention.full === 1 ? 1 : retention.full + 2) ||
+        (mustReachBack && !reachesBack()) ||
         orphan ||
         (fault !== "none" && plan.expired.some(isSound))
       ) {

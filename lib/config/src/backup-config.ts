@@ -92,7 +92,10 @@ const repositorySchema = z
   );
 
 const retentionSchema = z.strictObject({
-  /** Full backups that are kept, with all that depends on them and the WAL since the oldest. */
+  /**
+   * Full backups that are kept, with all that depends on them and the WAL since the oldest. Unless it is 1, those that
+   * the last seven days need are kept, too.
+   */
   full: z.number().int().min(1).max(9_999_999).default(2),
   /** Keep full backups for so many days instead (at least one older than that remains). */
   days: z.number().int().min(1).max(9_999_999).optional(),

@@ -111,7 +111,7 @@ export type LabOptions = {
   readonly certificates?: boolean;
   /** Into a directory that all nodes share. */
   readonly backup?: boolean;
-  /** When full backups are made, as a cron expression. Each one lets older WAL expire. Only with `asMachines`. */
+  /** When full backups are made, as a cron expression. Only with `asMachines`. */
   readonly fullBackups?: string;
   /** Settings of PostgreSQL, besides those that make it small. */
   readonly settings?: Readonly<Record<string, string>>;
