@@ -124,6 +124,33 @@ async function noteBadFiles(work: BackupWork, backup: Backup, warnings: PageWarn
   return { ...backup, badFiles };
 }
 
+/** pgBackRest writes the names of databases into a manifest without escaping them, so a line break spoils it. */
+const badNamesSql =
+  "select datname::text as name from pg_database where strpos(datname, chr(10)) > 0 order by 1";
+
+/** Loads a new backup's manifest. If that fails, the backup is noted as broken, so that no restore chooses it. */
+async function readBack(work: BackupWork, backup: Backup): Promise<Backup> {
+  const { pgbackrest, signal } = work;
+  const fault = await pgbackrest.manifestFault(backup.label).catch(messageOf);
+  if (fault === null) {
+    return backup;
+  }
+  signal.throwIfAborted();
+  const rows = await localQuery(ownServer(work), badNamesSql, { options: ownSession }).catch(() => []);
+  const names = rows.map(({ name }) => JSON.stringify(name)).join(" and ");
+  const broken = shortened(
+    names === ""
+      ? `its manifest can't be read (${fault.replace(/\s+/g, " ")})`
+      : `pgBackRest can't read a manifest with a line break in a name, so rename the database ${names}`,
+  );
+  await pgbackrest.command(
+    "noting an unreadable backup",
+    [`--set=${backup.label}`, ...noteOptions({ broken }), "annotate"],
+    { signal },
+  );
+  return { ...backup, damaged: true, broken };
+}
+
 /** Words for the outcome. Throws BackupError. */
 async function expireAfter(work: BackupWork, { label }: Backup): Promise<string> {
   const unknown = await work.pgbackrest.versionFailure();
@@ -219,11 +246,11 @@ export function runBackup(
     if (made === undefined) {
       throw new Error("pgBackRest has ended well, but the repository doesn't list the backup");
     }
-    if (made.damaged) {
-      const failure = damageFailure(await noteBadFiles(work, made, warnings));
+    const judged = made.damaged ? await noteBadFiles(work, made, warnings) : await readBack(work, made);
+    if (judged.damaged) {
       // The damage is what somebody must hear of. The next backup tries to expire again.
       await expireAfter(work, made).catch(() => undefined);
-      throw new BackupError(failure, what);
+      throw new BackupError(damageFailure(judged), what);
     }
     const expired = await expireAfter(work, made);
     const read = (await backupsIn(work)).find(({ label }) => label === made.label);

@@ -116,7 +116,8 @@ export function describeDamage({
 export function damageFailure(backup: Backup) {
   const message = `backup ${backup.label} ${describeDamage(backup)}`;
   if (backup.broken !== undefined) {
-    const todo = "check the disk of the repository; a new backup is made by itself";
+    const todo =
+      "unless that names another cause, check the disk of the repository; a new backup is made by itself";
     return { code: "verify_failed", message, todo } as const;
   }
   const todo =

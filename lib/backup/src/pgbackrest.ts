@@ -224,6 +224,14 @@ export class Pgbackrest {
     return builder.listing();
   }
 
+  /** Loads the manifest of a backup, as a restore does. Returns why that fails, or null. */
+  async manifestFault(label: string): Promise<string | null> {
+    const args = ["info", `--set=${label}`, "--output=json", shortIo];
+    const { stdout } = await this.command("reading a backup's manifest", args);
+    const info = parseInfo(stdout, this.#options.stanza);
+    return info.kind === "ok" ? null : info.kind === "absent" ? "the stanza is missing" : info.message;
+  }
+
   async damagedFiles(label: string): Promise<string[]> {
     const args = ["info", `--set=${label}`, "--output=json", shortIo];
     return parseDamagedFiles((await this.command("reading a backup's list of files", args)).stdout);

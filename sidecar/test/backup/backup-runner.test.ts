@@ -9,6 +9,7 @@ test("the outcome in a backup's event repeats neither its reason nor its duratio
   const pgbackrest = {
     info: async () => ({ kind: "ok", backups: [...backups] }),
     command: async () => backups.push({ label: "1", node: "n1" }),
+    manifestFault: async () => null,
     versionFailure: async () => ({ message: "nothing expires" }),
   };
   const told: BackupEvent[] = [];
