@@ -14,6 +14,8 @@ import {
 import { createServer } from "node:net";
 import path from "node:path";
 import { lockDirectory, poll } from "@quorate/common";
+import { checkLibraries, prepareStandby } from "@quorate/control/leave/cutover.ts";
+import { StockDirectory } from "@quorate/control/leave/stock-directory.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { StockServer } from "@quorate/lab/servers/stock-server.ts";
 import { type Test, test } from "tap";
@@ -134,6 +136,18 @@ test("a restored backup", async (t) => {
     await converts(t, server, "1,2,3,4");
   });
 
+  await t.test("finds the configuration that PGBACKREST_CONFIG names", async (t) => {
+    const server = await StockServer.prepare(t, bin);
+    const environment = { PGBACKREST_CONFIG: file, PGBACKREST_STANZA: "main" };
+    const variables = Object.entries(environment).map((each) => each.join("="));
+    const places = [`--pg1-path=${server.data}`, `--lock-path=${server.dir}/lock`];
+    await server.run("/usr/bin/env", ...variables, command, ...places, "restore");
+    t.notMatch(readFileSync(path.join(server.data, "postgresql.auto.conf"), "utf8"), /^restore.*--config/m);
+    Object.assign(process.env, environment);
+    t.teardown(() => Object.keys(environment).map((name) => delete process.env[name]));
+    await converts(t, server, "1,2,3,4");
+  });
+
   await t.test("needs --accept-loss for an older timeline", async (t) => {
     const server = await restore(t, "--target-timeline=1");
     refuses(t, await leave(t, server, "--restored"), /--target-timeline=0x00000003/, "before its start");
@@ -215,6 +229,55 @@ test("a restored backup", async (t) => {
   });
 });
 
+/** Makes the server's directory look like that of a stopped node. */
+function dressAsNode({ dir }: StockServer): void {
+  mkdirSync(path.join(dir, "state"));
+  const secret = { passwordFile: "data/PG_VERSION" };
+  const config = {
+    cluster: "main",
+    tokenFile: "data/PG_VERSION",
+    node: { id: "n1" },
+    ports: { postgres: 1, grpc: 2, http: 3 },
+    postgres: { binDir: bin },
+    replication: secret,
+    app: secret,
+  };
+  writeFileSync(path.join(dir, "sidecar.json"), JSON.stringify(config));
+}
+
+test("a stopped node keeps its logical slot, with the changes that nobody has read", async (t) => {
+  const node = await newNode(t, "wal_level = logical");
+  await node.start();
+  await sql(node, "create table kept (id int)");
+  await sql(node, "create publication everything for all tables");
+  await sql(node, "select pg_create_logical_replication_slot('capture', 'pgoutput')");
+  await sql(node, "insert into kept values (1), (2)");
+  await node.stop();
+  // A follower has this file.
+  writeFileSync(path.join(node.data, "standby.signal"), "");
+  dressAsNode(node);
+  const copy = await StockServer.prepare(t, bin);
+  t.equal((await leave(t, copy, "--from-nodes", node.dir, "--accept-loss")).code, 0);
+  await copy.start();
+  const kinds = `select chr(get_byte(data, 0)) from pg_logical_slot_get_binary_changes(
+    'capture', null, null, 'proto_version', '1', 'publication_names', 'everything')`;
+  t.equal((await sql(copy, kinds)).join(""), "BRIIC");
+});
+
+test("a standby needs the libraries that the cluster preloads", async (t) => {
+  const standby = await newNode(t, "");
+  const put = (name: string, text = "") => writeFileSync(path.join(standby.data, name), text);
+  put("backup_label");
+  put("standby.signal");
+  put("postgresql.auto.conf", "primary_conninfo = 'target_session_attrs=primary'\n");
+  const request = { data: standby.data, binDir: bin };
+  put("quorate.conf", "shared_preload_libraries = 'quorate,pg_stat_statements,absent'\nssl = 'on'\n");
+  // It refuses before it asks the cluster.
+  await t.rejects(prepareStandby(undefined as never, request), /can't load.*"absent".*Nothing was changed/s);
+  put("quorate.conf", "shared_preload_libraries = 'quorate,pg_stat_statements'\nssl = 'on'\n");
+  await t.resolves(checkLibraries(new StockDirectory(request)), "control");
+});
+
 test("a former leader that has the next term's log, but hasn't replayed it", async (t) => {
   const former = await newNode(t, "");
   const next = await StockServer.prepare(t, bin);
@@ -246,18 +309,7 @@ test("a former leader that has the next term's log, but hasn't replayed it", asy
   await next.stop("immediate");
   await next.run("/bin/sh", "-c", 'cp data/pg_wal/00000002* "$0/pg_wal"', former.data);
 
-  mkdirSync(path.join(former.dir, "state"));
-  const secret = { passwordFile: "data/PG_VERSION" };
-  const config = {
-    cluster: "main",
-    tokenFile: "data/PG_VERSION",
-    node: { id: "n1" },
-    ports: { postgres: 1, grpc: 2, http: 3 },
-    postgres: { binDir: bin },
-    replication: secret,
-    app: secret,
-  };
-  writeFileSync(path.join(former.dir, "sidecar.json"), JSON.stringify(config));
+  dressAsNode(former);
   const copies = [await StockServer.prepare(t, bin), await StockServer.prepare(t, bin)];
   const runs = await Promise.all(
     copies.map((each) => leave(t, each, "--from-nodes", former.dir, "--accept-loss")),

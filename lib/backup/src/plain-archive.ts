@@ -1,6 +1,6 @@
 /** Finds the end of the archive from which plain pgBackRest has restored a directory, by its restore_command alone. */
 import { readFile, rm } from "node:fs/promises";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import { cleanEnvironment, makePostgresTempDirectory, runAsPostgres } from "@quorate/common";
 import { z } from "zod";
 import { shellQuote } from "./archive-command.ts";
@@ -38,10 +38,22 @@ const infoSchema = z.array(
 
 const unreadable = (message: string): Error => backupErrors.error("archive_gap", message);
 
+/**
+ * The environment of a replay. pgBackRest leaves the options that a restore took from its variables out of
+ * restore_command, so those variables are passed on, except for the ones that would narrow what "info" lists.
+ */
+export function replayEnvironment(): NodeJS.ProcessEnv {
+  const own = Object.entries(process.env)
+    .filter(([name]) => /^PGBACKREST_(?!(SET|TYPE)$)/.test(name))
+    // The replay runs in another directory.
+    .map(([name, value]) => [name, value && name.startsWith("PGBACKREST_CONFIG") ? resolve(value) : value]);
+  return { ...cleanEnvironment(), ...Object.fromEntries(own) };
+}
+
 /** With the environment that the replay will have. `what` names the result, for the error. */
 async function shell({ data }: PlainArchive, what: string, words: readonly string[]): Promise<string> {
   const unset = Object.fromEntries(Object.keys(process.env).map((name) => [name, undefined]));
-  const env = { ...unset, ...cleanEnvironment() };
+  const env = { ...unset, ...replayEnvironment() };
   const options = { cwd: data, env, timeoutMs, okCodes: exitCodes };
   const { code, stdout, stderr } = await runAsPostgres("/bin/sh", ["-c", words.join(" ")], options);
   if (code !== 0) {
@@ -77,10 +89,15 @@ export async function findArchiveEnd(archive: PlainArchive): Promise<ArchiveEnd>
     /^"?(?!"|-)|^"?--(no-|reset-)?(config|stanza|repo)/.test(word),
   );
   const text = await shell(archive, "the list of backups", [...words, "--output=json", "info"]);
-  const stanza = /--stanza="?([^\s"]+)/.exec(archive.restoreCommand)?.[1] ?? "";
+  const stanza =
+    /--stanza="?([^\s"]+)/.exec(archive.restoreCommand)?.[1] ?? process.env["PGBACKREST_STANZA"] ?? "";
   const info = parseInfo(text, stanza);
   if (info.kind !== "ok") {
-    throw unreadable(info.kind === "absent" ? "the repository or its stanza is missing" : info.message);
+    throw unreadable(
+      info.kind === "absent"
+        ? "the repository or its stanza is missing, or PGBACKREST_CONFIG isn't set as it was for the restore"
+        : info.message,
+    );
   }
   const own = [...(info.former ?? []), info].findLast(
     ({ systemIdentifier }) => systemIdentifier === archive.systemIdentifier,

@@ -18,7 +18,7 @@ import { bad } from "../error-codes.ts";
 import { done, say, warn } from "../report.ts";
 import { askStock, checkCatalogs, cleanCatalogs, removeUnusedPasswords } from "./catalogs.ts";
 import { refused, StockDirectory, type StockRequest } from "./stock-directory.ts";
-import { withoutStandbyLines } from "./stock-settings.ts";
+import { otherLibraries, withoutStandbyLines } from "./stock-settings.ts";
 
 type Answer = ReplyOf<"leave"> & { readonly node: ClusterNode };
 
@@ -31,6 +31,21 @@ const askTimeoutMs = 30_000;
 const checkpointTimeoutMs = 3_600_000;
 /** The standby's replay may stand still for this long. */
 const replayTimeoutMs = 20_000;
+
+/** To compute this setting, PostgreSQL loads its preloaded libraries as a start does, and then ends. */
+export async function checkLibraries(stock: StockDirectory): Promise<void> {
+  const libraries = otherLibraries(stock.read("quorate.conf")).join();
+  if (libraries === "") {
+    return;
+  }
+  const settings = [`shared_preload_libraries=${libraries}`, `data_directory=${stock.data}`, "ssl=off"];
+  const args = ["-D", stock.data, "-C", "shared_memory_size", ...settings.flatMap((each) => ["-c", each])];
+  await stock.run("postgres", args).catch((error: unknown) => {
+    throw refused(
+      `stock PostgreSQL can't load the libraries that the cluster preloads: ${messageOf(error).trim()}. Install them for it, and run the command again. Nothing was changed`,
+    );
+  });
+}
 
 /** quorate leave --standby */
 export async function prepareStandby(cluster: Shard, request: StockRequest) {
@@ -47,6 +62,7 @@ export async function prepareStandby(cluster: Shard, request: StockRequest) {
   if (!/target_session_attrs=\W*(primary|read-write)/.test(conninfo)) {
     warn("primary_conninfo lacks target_session_attrs=primary, so the standby may not find the next leader.");
   }
+  await checkLibraries(stock);
   const { lines } = await askLeader(cluster, "logins", {});
   await stock.configure(lines.hba, { kept: ["primary_conninfo"] });
   say(`${stock.data} is a stock standby now. Start it with:\n  ${stock.startCommand}`);

@@ -6,9 +6,9 @@ import path from "node:path";
 import { modestMemory, reasonIn } from "@quorate/backup/archive-replay.ts";
 import { replaceEndOfAutoConf, restoreHeading } from "@quorate/backup/auto-conf.ts";
 import { limitsIn } from "@quorate/backup/control-file.ts";
+import { replayEnvironment } from "@quorate/backup/plain-archive.ts";
 import { lsnOf, lsnText } from "@quorate/backup/wal-archive.ts";
 import {
-  cleanEnvironment,
   makePostgresTempDirectory,
   poll,
   socketDirectorySetting,
@@ -112,7 +112,7 @@ async function withPrivateServer(
   const child = spawnAsPostgres(stock.program("postgres"), args, {
     stdio: ["ignore", output, output],
     cwd: scratch,
-    env: cleanEnvironment(),
+    env: replayEnvironment(),
   });
   closeSync(output);
   const ended = once(child, "exit");

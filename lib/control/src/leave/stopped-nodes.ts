@@ -185,7 +185,9 @@ async function copyData(
     }
     await rm(stock.file("postmaster.pid"), { force: true });
     await removeTailLeftovers(stock, end.newRelations);
-    await stock.write("standby.signal", "");
+    // A standby with a logical slot needs hot_standby, which the private server can't have. An archive recovery doesn't.
+    await rm(stock.file("standby.signal"), { force: true });
+    await stock.write("recovery.signal", "");
     await stock.run("initdb", ["--sync-only", `--pgdata=${stock.data}`], copyTimeoutMs);
   } finally {
     clearInterval(ticker);
@@ -244,7 +246,7 @@ export async function leaveFromNodes(request: NodesRequest) {
     await Promise.all(request.fromNodes.map((dir) => openNode(dir, into)));
     await copyData(newest, stock, tablespaces);
     await convert(stock, {
-      recovery: { ...targetSettings({ kind: "latest" }, timeline), restore_command: "" },
+      recovery: { ...targetSettings({ kind: "latest" }, timeline), restore_command: "false" },
       endLsn: lsn,
       lines: existsSync(linesFile) ? linesOfFile(readFileSync(linesFile, "utf8")) : [],
       rules: hbaOfNode(newest.config),
