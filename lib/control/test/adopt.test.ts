@@ -54,13 +54,27 @@ const facts: Facts = {
 const summary = (findings: readonly { level: string; topic: string }[]): string[] =>
   findings.map(({ level, topic }) => `${level} ${topic}`);
 
-t.test("files of another kind block, and a newer minor version or missing checksums warn", async (t) => {
+t.test("files of another kind or of a harmful minor block, and missing checksums warn", async (t) => {
   const against = (change: Partial<Build>) => summary(judgeBuild({ ...build, ...change }, build));
   t.same(against({ number: 180_001 }), []);
   t.same(against({ architecture: "aarch64" }), ["blocks build"]);
   t.same(against({ sizes: "16384, 1GB, 8192" }), ["blocks build"]);
   t.same(against({ walSegment: "64MB" }), ["blocks wal_segment_size"]);
-  t.same(against({ number: 180_007, hasChecksums: false }), ["warns version", "warns checksums"]);
+  t.same(against({ hasChecksums: false }), ["warns checksums"]);
+  const minors = (theirs: number, own: number) => {
+    const of = (number: number) => ({
+      ...build,
+      number,
+      version: `${Math.floor(number / 10_000)}.${number % 100}`,
+    });
+    return summary(judgeBuild(of(theirs), of(own)));
+  };
+  t.same(minors(180_007, 180_006), ["blocks version"]);
+  t.same(minors(180_010, 180_006), ["blocks version"]);
+  t.same(minors(170_012, 170_011), ["blocks version"]);
+  t.same(minors(180_006, 180_005), ["warns version"]);
+  t.same(minors(180_008, 180_007), ["warns version"]);
+  t.same(minors(170_011, 170_012), []);
 });
 
 t.test("clients that the new cluster would refuse, or that the old one couldn't, block", async (t) => {

@@ -11,6 +11,7 @@ import {
 import { rename, rm } from "node:fs/promises";
 import path from "node:path";
 import { livePid, makePostgresTempDirectory, messageOf, postgresUser, syncDirectory } from "@quorate/common";
+import { whyNotOpenedAt } from "@quorate/common/postgres/newer-minor.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { quoteConfigValue } from "@quorate/wire/quote.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -21,8 +22,9 @@ import { settingsInArguments } from "./carried-settings.ts";
 import { check } from "./check.ts";
 import { addOwnObjects, finishFirst } from "./conversion.ts";
 import { type Facts, readFacts } from "./facts.ts";
+import { useNewerMinor } from "./findings.ts";
 import { blocked, checkMajor } from "./primary.ts";
-import { PrivateServer, privateMark, stopServer, writeForPostgres } from "./private-server.ts";
+import { PrivateServer, privateMark, runProgram, stopServer, writeForPostgres } from "./private-server.ts";
 import { bytesOf } from "./sql.ts";
 import type { State, Workspace } from "./workspace.ts";
 
@@ -148,6 +150,13 @@ async function readStopped(data: string, binDir: string): Promise<{ facts: Facts
   }
 }
 
+async function checkMinor(data: string, binDir: string): Promise<void> {
+  const harm = await whyNotOpenedAt(data, await runProgram(binDir, "postgres", ["--version"]));
+  if (harm !== undefined) {
+    throw blocked(`${data} can't be adopted: ${harm}. ${useNewerMinor}`);
+  }
+}
+
 /** It starts and stops a server there, so it recovers a crashed directory. Otherwise it changes no data. */
 export async function checkDirectory(
   given: string,
@@ -161,7 +170,9 @@ export async function checkDirectory(
   }
   const data = realpathSync(given);
   const binDir = await postgresPrograms(await checkFiles(data, path.resolve(nodeDir)));
+  await checkMinor(data, binDir);
   const { facts, superuser } = await readStopped(data, binDir);
+  await checkMinor(data, binDir); // After a crash, only the WAL may have had the newer minor's changes.
   const plan = await check(facts, { where: data, isRunning: false, acceptsLoss, more: [] });
   return { from: data, superuser, plan };
 }

@@ -1,4 +1,5 @@
 /** What the check of an adoption finds in a server's facts alone. Pure. */
+import { whyNotOpened } from "@quorate/common/postgres/newer-minor.ts";
 import type { Finding } from "@quorate/config/import-spec.ts";
 import type { Build, Facts } from "./facts.ts";
 
@@ -20,9 +21,11 @@ export const blocks = finding("blocks");
 export const warns = finding("warns");
 
 export const useImport = 'Or use "quorate import", which copies rows instead of files.';
+export const useNewerMinor: string = `Give Quorate a minor release that is as new as the server's (docs/porting.md#a-new-minor). ${useImport}`;
 
 /** `own` is this machine's PostgreSQL of the same major version. */
 export function judgeBuild(theirs: Build, own: Build): Finding[] {
+  const harm = whyNotOpened(theirs.version, own.version);
   return [
     ...blocks(
       theirs.architecture !== own.architecture || theirs.sizes !== own.sizes,
@@ -36,8 +39,9 @@ export function judgeBuild(theirs: Build, own: Build): Finding[] {
       `Its WAL segments have ${theirs.walSegment}, but Quorate's backups need ${own.walSegment}.`,
       `Stop it cleanly, and run "pg_resetwal --wal-segsize=16". Its standbys must then be copied again. ${useImport}`,
     ),
+    ...blocks(harm !== undefined, "version", `${harm}.`, useNewerMinor),
     ...warns(
-      theirs.number > own.number,
+      harm === undefined && theirs.number > own.number,
       "version",
       `It runs PostgreSQL ${theirs.version}, and the nodes will run ${own.version}, which lacks the later fixes.`,
     ),

@@ -14,6 +14,7 @@ import {
   syncDirectory,
   writeDurable,
 } from "@quorate/common";
+import { whyNotOpenedAt } from "@quorate/common/postgres/newer-minor.ts";
 import { linesOfFile } from "@quorate/config/access-lines.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
@@ -144,9 +145,14 @@ export class StockDirectory {
       throw bad(`${data} is not a data directory of PostgreSQL, or you may not read it`);
     }
     const needed = readFileSync(file, "utf8").trim();
-    const major = /\(PostgreSQL\) (\d+)/.exec(await this.run("postgres", ["--version"]))?.[1];
+    const version = await this.run("postgres", ["--version"]);
+    const major = /\(PostgreSQL\) (\d+)/.exec(version)?.[1];
     if (major !== needed) {
       throw bad(`--bin-dir: the data needs PostgreSQL ${needed}, but ${this.#bin} has ${major}`);
+    }
+    const harm = await whyNotOpenedAt(data, version);
+    if (harm !== undefined) {
+      throw bad(`--bin-dir: ${harm}. Install the newest minor release of stock PostgreSQL ${major}`);
     }
   }
 

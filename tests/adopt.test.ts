@@ -1,0 +1,47 @@
+/** What an adoption finds on a real server, and what it does there. long/adopt.slow.test.ts has whole clusters. */
+
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import path from "node:path";
+import { StockDirectory } from "@quorate/control/leave/stock-directory.ts";
+import { NewMachines, OldServer } from "@quorate/lab/machines/adoption.ts";
+import { stockBin } from "@quorate/lab/servers/stock.ts";
+import t from "tap";
+
+const bin = await stockBin("patched");
+
+/** Makes a program that only says its version. Returns its directory. */
+function programsOf(version: string, root: string): string {
+  const binDir = path.join(root, version);
+  mkdirSync(binDir);
+  writeFileSync(path.join(binDir, "postgres"), `#!/bin/sh\necho 'postgres (PostgreSQL) ${version}'\n`, {
+    mode: 0o755,
+  });
+  return binDir;
+}
+
+await t.test("files with versions of columns are not given to an older minor", async (t) => {
+  const old = await OldServer.start(t, bin);
+  const on = await NewMachines.make(t);
+  const major = readFileSync(path.join(old.data, "PG_VERSION"), "utf8").trim();
+  const older = new StockDirectory({ data: old.data, binDir: programsOf(`${major}.1`, on.root) });
+  const newer = new StockDirectory({ data: old.data, binDir: programsOf(`${major}.20`, on.root) });
+  const [hasVersions] = await old.sql("select current_setting('composite_type_mismatch', true) is not null");
+  if (!hasVersions) {
+    await t.resolves(older.checkVersion(), "no newer minor has written here yet");
+  }
+  await old.sql("create database shop");
+  await old.sql("create table orders (id int)", "shop");
+  await old.sql("vacuum full pg_attribute", "shop");
+  await old.sql(
+    "update pg_attribute set attoptions = '{pg_attver=1}' where attrelid = 'orders'::regclass and attnum = 1",
+    "shop",
+  );
+  await old.stop();
+  await t.rejects(older.checkVersion(), /composite types/);
+  await t.resolves(newer.checkVersion());
+  if (!hasVersions) {
+    const { code, output } = await on.run(1, ["node", "init", "--adopt", old.data, "--dry-run"]);
+    t.equal(code, 1);
+    t.match(output, /composite types.*quorate import/);
+  }
+});
