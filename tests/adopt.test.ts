@@ -2,9 +2,11 @@
 
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import { freePort, messageOf, runAsPostgres } from "@quorate/common";
 import { StockDirectory } from "@quorate/control/leave/stock-directory.ts";
 import { NewMachines, OldServer } from "@quorate/lab/machines/adoption.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
+import pg from "pg";
 import t from "tap";
 
 const bin = await stockBin("patched");
@@ -43,5 +45,46 @@ await t.test("files with versions of columns are not given to an older minor", a
     const { code, output } = await on.run(1, ["node", "init", "--adopt", old.data, "--dry-run"]);
     t.equal(code, 1);
     t.match(output, /composite types.*quorate import/);
+  }
+});
+
+await t.test("a takeover ends the sessions of the old standbys", async (t) => {
+  const old = await OldServer.start(t, bin);
+  const on = await NewMachines.make(t);
+  await old.sql("create role shop login password 'shop'");
+  await old.sql("create database shop owner shop");
+  const [data, port] = [path.join(old.root, "standby"), await freePort()];
+  await old.program("pg_basebackup", "-d", old.url(), "-D", data, "-R", "-c", "fast", "--no-sync");
+  await runAsPostgres("tee", [path.join(data, "postgresql.conf")], {
+    input: `port = ${port}\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = ''\nhba_file = '${old.root}/access.conf'\ncluster_name = 'second'\n`,
+  });
+  await old.program("pg_ctl", "start", "-D", data, "-l", path.join(old.root, "standby.log"));
+  const pooled = new pg.Client(`postgresql://shop:shop@127.0.0.1:${port}/shop`).on("error", () => undefined);
+  try {
+    await pooled.connect();
+    await on.until(
+      "the standby",
+      async () =>
+        (await old.sql("select 1 from pg_stat_replication where replay_lsn is not null")).length > 0,
+    );
+    t.match(
+      await on.done(1, ["node", "init", "--adopt", old.url(), "--dry-run"]),
+      /^warns .*standbys.*second/m,
+    );
+    const both = `postgresql://admin:secret@127.0.0.1:${port},127.0.0.1:${old.port}/postgres`;
+    const output = await on.done(1, [
+      "node",
+      "init",
+      "--adopt",
+      both,
+      "--single",
+      "--no-start",
+      ...on.place(1),
+    ]);
+    t.notMatch(output, /standbys/);
+    t.match(await pooled.query("select 1").then(() => "it still answers", messageOf), /connection/i);
+  } finally {
+    await pooled.end();
+    await old.program("pg_ctl", "stop", "-D", data, "-m", "immediate");
   }
 });

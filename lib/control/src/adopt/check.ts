@@ -8,6 +8,7 @@ import { counted, say } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
 import { accessRules } from "./access-rules.ts";
 import { carriedSettings } from "./carried-settings.ts";
+import { judgeStandbys } from "./closing.ts";
 import { type Facts, readFacts } from "./facts.ts";
 import {
   blocks,
@@ -88,7 +89,8 @@ export async function check(
   return { major, bytes, app, settings, access: rules.access, bundles };
 }
 
-export async function checkPrimary({ address, sql }: Primary, acceptsLoss: boolean): Promise<Plan> {
+export async function checkPrimary(primary: Primary, acceptsLoss: boolean): Promise<Plan> {
+  const { address, sql } = primary;
   using replication = sql.with({ replication: "true" });
   const refusal = await replication.query("IDENTIFY_SYSTEM").then(() => undefined, messageOf);
   replication.end();
@@ -98,6 +100,7 @@ export async function checkPrimary({ address, sql }: Primary, acceptsLoss: boole
     `It refuses a replication connection: ${refusal}.`,
     'Give this role a line for the database "replication" in pg_hba.conf, with the addresses of all new machines.',
   );
+  more.push(...(await judgeStandbys(primary)));
   return check(await readFacts(sql), { where: address, isRunning: true, acceptsLoss, more });
 }
 

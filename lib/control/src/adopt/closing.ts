@@ -3,17 +3,19 @@
  * standby that could be promoted. The server keeps running, so Patroni has no reason to do anything. The new cluster
  * inherits the closing, and undoes it there with the procedure that the same commit has created.
  */
-import { poll } from "@quorate/common";
+import { messageOf, poll } from "@quorate/common";
 import { closedSchema, closedSchemaSql, reopenSql } from "@quorate/config/cluster-record.ts";
+import type { Finding } from "@quorate/config/import-spec.ts";
 import { quoteLiteral } from "@quorate/wire/quote.ts";
 import { warn } from "../report.ts";
-import { listed } from "./findings.ts";
-import { findPrimary, type Primary } from "./primary.ts";
+import { listed, warns } from "./findings.ts";
+import { findPrimary, findStandbys, namePrefix, type OldServer, type Primary } from "./primary.ts";
 import type { State } from "./workspace.ts";
 
 /** For each step, while applications wait. */
 export const stepTimeoutMs = 30_000;
 const standbysMs = 1_000;
+const replayMs = 5_000;
 
 const openSql =
   "select datname from pg_database where datallowconn and datconnlimit <> -2 and datname <> 'postgres'";
@@ -72,7 +74,7 @@ const startingSql =
 const sessionsSql = `select pid from pg_stat_activity where datid is not null and pid <> pg_backend_pid()
   and not (application_name like 'Patroni%' and datname = 'postgres' and usesysid in (select oid from pg_roles where rolsuper))`;
 
-async function endSessions({ sql }: Primary): Promise<void> {
+async function endSessions({ address, sql }: OldServer): Promise<void> {
   const pids = [...(await sql.list(startingSql)), ...(await sql.list(sessionsSql))];
   await sql.query("select pg_terminate_backend(pid) from unnest($1::int[]) pid", [pids]);
   let left = pids;
@@ -84,7 +86,7 @@ async function endSessions({ sql }: Primary): Promise<void> {
     return left.length === 0;
   };
   const seen = (): string => `the processes ${listed(left)}`;
-  await poll(haveEnded, { what: "the old primary's sessions to end", timeoutMs: stepTimeoutMs, seen });
+  await poll(haveEnded, { what: `the sessions of ${address} to end`, timeoutMs: stepTimeoutMs, seen });
 }
 
 async function warnOfStandbys({ sql }: Primary, own: string, lsn: string): Promise<void> {
@@ -120,6 +122,45 @@ export async function closePrimary(primary: Primary, name: string): Promise<stri
   );
   await warnOfStandbys(primary, name, lsn);
   return lsn;
+}
+
+/**
+ * The closing refuses only new sessions. One that stayed on a standby would read frozen data, and could write after a
+ * promotion. `lsn` is what `closePrimary` has returned. A standby that fails doesn't stop the takeover.
+ */
+export async function closeStandby(standby: OldServer, lsn: string): Promise<void> {
+  using sql = standby.sql;
+  const hasIt = async (): Promise<boolean> =>
+    (await sql.query("select where pg_last_wal_replay_lsn() >= $1", [lsn], replayMs)).length > 0;
+  try {
+    await poll(hasIt, { what: "it to replay the closing", timeoutMs: replayMs });
+    await endSessions(standby);
+  } catch (error) {
+    warn(
+      `The old standby ${standby.address} may still serve the application, so stop it now: ${messageOf(error)}`,
+    );
+  }
+}
+
+/** Logical senders belong to a database, and copies and archivers replay nothing. */
+const standbysSql = `select concat(r.application_name, ' at ', coalesce(host(r.client_addr), 'the socket'))
+  from pg_stat_replication r join pg_stat_activity using (pid)
+  where datid is null and replay_lsn is not null and not r.application_name ^@ '${namePrefix}'`;
+
+/** Standbys are counted, because the address that one connects from needn't be the one in the URL. */
+export async function judgeStandbys(primary: Primary): Promise<Finding[]> {
+  const named = await findStandbys(primary);
+  const streaming = await primary.sql.list(standbysSql);
+  for (const standby of named) {
+    using sql = standby.sql;
+    streaming.push(...(await sql.list(standbysSql).catch(() => [])));
+  }
+  return warns(
+    streaming.length > named.length,
+    "standbys",
+    `The URL leads to only ${named.length} of these standbys: ${listed(streaming)}. On the others, open sessions would outlast the takeover, and could write after a promotion.`,
+    "List every standby in the URL, or stop the others before the takeover.",
+  );
 }
 
 /** Undoes this machine's closing. Only for a machine that has no node. Returns false if there was none. */

@@ -11,12 +11,18 @@ import { Sql } from "./sql.ts";
 
 export type Login = Pick<ImportSpec, "source" | "secret">;
 
-export type Primary = Disposable & {
+export type OldServer = {
   readonly address: string;
-  readonly major: number;
   /** In the database "postgres". */
   readonly sql: Sql;
 };
+
+export type Primary = Disposable &
+  OldServer & {
+    readonly major: number;
+    /** The URL's other hosts. */
+    readonly others: readonly Login[];
+  };
 
 /** All sessions and standbys of an adoption have an application_name that begins with this. */
 export const namePrefix = "quorate_adoption";
@@ -45,11 +51,16 @@ async function identify(login: Login, name: string): Promise<Identity & { readon
   });
 }
 
+function asSuperuser(plain: Sql, { source: { options = "" } }: Login): Sql {
+  const own = "-c event_triggers=off -c lc_messages=C -c standard_conforming_strings=on";
+  return plain.with({ options: `${options} ${ownSession} ${own}` });
+}
+
 /** Of several hosts, the first one that answers and is no standby counts. */
 export async function findPrimary(logins: readonly Login[], name: string): Promise<Primary> {
   const problems: string[] = [];
   for (const login of logins) {
-    const { host, port, user, options = "" } = login.source;
+    const { host, port, user } = login.source;
     const address = hostPort(host, port);
     const found = await identify(login, name).catch((error: unknown) => {
       problems.push(`${address}: ${messageOf(error)}`);
@@ -64,9 +75,9 @@ export async function findPrimary(logins: readonly Login[], name: string): Promi
           `the role ${user} is no superuser on ${address}. Log in as one, or use "quorate import", which needs none`,
         );
       }
-      const own = "-c event_triggers=off -c lc_messages=C -c standard_conforming_strings=on";
-      const sql = found.plain.with({ options: `${options} ${ownSession} ${own}` });
-      return { address, major, sql, [Symbol.dispose]: () => sql.end() };
+      const sql = asSuperuser(found.plain, login);
+      const others = logins.filter((each) => each !== login);
+      return { address, major, sql, others, [Symbol.dispose]: () => sql.end() };
     }
   }
   throw blocked(`the URL leads to no primary with a database "postgres": ${problems.join("; ")}`);
@@ -77,6 +88,20 @@ export type Position = { readonly system: string; readonly timeline: string; rea
 export function positionOf({ sql }: Primary): Promise<Position> {
   return sql.row(`select system_identifier::text as system, left(pg_walfile_name(lsn), 8) as timeline, lsn::text
     from pg_control_system(), pg_current_wal_flush_lsn() lsn`);
+}
+
+/** The URL's other hosts that answer as standbys of this primary. Their sessions aren't open yet. */
+export async function findStandbys(primary: Primary): Promise<OldServer[]> {
+  const { system } = await positionOf(primary);
+  const find = async (login: Login): Promise<OldServer[]> => {
+    const { plain, isStandby } = await identify(login, namePrefix);
+    using sql = asSuperuser(plain, login);
+    const [its] = await sql.list("select system_identifier::text from pg_control_system()");
+    return isStandby && its === system
+      ? [{ address: hostPort(login.source.host, login.source.port), sql }]
+      : [];
+  };
+  return (await Promise.all(primary.others.map((login) => find(login).catch(() => [])))).flat();
 }
 
 /** Writes the secrets into `directory`. The result leads to whichever of the hosts is the primary at that time. */

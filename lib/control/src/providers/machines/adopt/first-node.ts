@@ -8,10 +8,10 @@ import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { checkAgain, checkPrimary, type Plan } from "../../../adopt/check.ts";
-import { closePrimary, reopenPrimary, stepTimeoutMs } from "../../../adopt/closing.ts";
+import { closePrimary, closeStandby, reopenPrimary, stepTimeoutMs } from "../../../adopt/closing.ts";
 import { addOwnObjects, checkNamesFree, finishFirst } from "../../../adopt/conversion.ts";
 import { checkDirectory, takeDirectory } from "../../../adopt/directory.ts";
-import { findPrimary, namePrefix, type Primary, positionOf } from "../../../adopt/primary.ts";
+import { findPrimary, findStandbys, namePrefix, type Primary, positionOf } from "../../../adopt/primary.ts";
 import { makePostgresDirectory } from "../../../adopt/private-server.ts";
 import { Standby } from "../../../adopt/standby.ts";
 import { storeBundles } from "../../../adopt/trial.ts";
@@ -188,6 +188,7 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
     const standby = held.use(await Standby.follow(workspace, state, primary, plan.bytes));
     const { system } = await positionOf(primary);
     const backup = await offerBackups(config);
+    const oldStandbys = await findStandbys(primary);
     await gather(
       request,
       welcome,
@@ -200,7 +201,10 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
     say(`closing ${primary.address}: the pause begins`);
     const lsn = await closePrimary(primary, state.name);
     betweenSteps();
-    await standby.replay(lsn, stepTimeoutMs);
+    await Promise.all([
+      standby.replay(lsn, stepTimeoutMs),
+      ...oldStandbys.map((each) => closeStandby(each, lsn)),
+    ]);
     say(`This machine has every commit of ${primary.address}, up to ${lsn}.`);
     await checkNamesFree(standby.server.sql, config);
     await workspace.forgetLogins();
