@@ -4,6 +4,7 @@ import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { freePort, messageOf, runAsPostgres } from "@quorate/common";
 import { StockDirectory } from "@quorate/control/leave/stock-directory.ts";
+import { checkSource } from "@quorate/control/providers/machines/adopt/first-node.ts";
 import { NewMachines, OldServer } from "@quorate/lab/machines/adoption.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import pg from "pg";
@@ -87,4 +88,29 @@ await t.test("a takeover ends the sessions of the old standbys", async (t) => {
     await pooled.end();
     await old.program("pg_ctl", "stop", "-D", data, "-m", "immediate");
   }
+});
+
+await t.test("the settings of a running server's command line come along", async (t) => {
+  const old = await OldServer.start(t, bin, { settings: ["lock_timeout = '1s'"] });
+  await old.stop();
+  const given = {
+    default_transaction_isolation: "repeatable read",
+    search_path: "shop,public",
+    lock_timeout: "7s",
+    "custom.api_key": "sesame",
+  };
+  const options = Object.entries({ config_file: old.config, ...given }).map(
+    ([name, value]) => `-c '${name}=${value}'`,
+  );
+  await old.program(
+    "pg_ctl",
+    "start",
+    "-D",
+    old.data,
+    "-l",
+    path.join(old.root, "log"),
+    "-o",
+    options.join(" "),
+  );
+  t.has((await checkSource(old.url(), old.root, {})).settings, given);
 });

@@ -2,9 +2,10 @@
 import { globSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
 import path from "node:path";
 import { handleOf, keyOf } from "@quorate/config/joining.ts";
+import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
 import t from "tap";
 import { accessRules, type HbaLine } from "../src/adopt/access-rules.ts";
-import { carriedSettings, settingsInArguments } from "../src/adopt/carried-settings.ts";
+import { carriedSettings, defaultsInForce, settingsInArguments } from "../src/adopt/carried-settings.ts";
 import { checkLinks } from "../src/adopt/directory.ts";
 import type { Build, Client, Facts } from "../src/adopt/facts.ts";
 import {
@@ -13,6 +14,7 @@ import {
   judgeLogins,
   judgeLosses,
   judgeNames,
+  judgeSlotLimit,
   judgeStandbyNames,
 } from "../src/adopt/findings.ts";
 import { Workspace } from "../src/adopt/workspace.ts";
@@ -215,6 +217,32 @@ t.test("the settings of the old machine and its replication stay behind", async 
     ...{ default_transaction_read_only: "on", recovery_min_apply_delay: "1h", logging_collector: "on" },
   };
   t.strictSame(await carriedSettings({ ...kept, ...left }), kept);
+});
+
+t.test("an extension keeps its own defaults, where a bundle has others for new clusters", async (t) => {
+  const preloading = (libraries: string, version = "5.2.4") =>
+    defaultsInForce({
+      settings: { shared_preload_libraries: libraries },
+      databases: [{ ...postgres, hasTables: false, extensions: [{ name: "pg_partman", version }] }],
+    });
+  t.strictSame(preloading("pg_stat_statements"), {});
+  t.strictSame(preloading("$libdir/pg_cron"), { "cron.database_name": "postgres" });
+  t.has(preloading("pg_partman_bgw"), { "pg_partman_bgw.role": "postgres" });
+  t.has(preloading("pg_partman_bgw", "5.5.0"), { "pg_partman_bgw.role": "partman_maintainer" });
+  const ofNodes = ["max_worker_processes", "cron.use_background_workers"];
+  for (const { name, preload, settings } of catalogue.filter(({ preload }) => preload.length > 0)) {
+    const wanted = Object.keys(settings).filter((each) => !ofNodes.includes(each));
+    t.same(Object.keys(await carriedSettings(preloading(preload.join()))), wanted.sort(), name);
+  }
+  t.strictSame(await carriedSettings({ "cron.use_background_workers": "off" }), {});
+});
+
+t.test("the check warns if slots get a limit that they didn't have", async (t) => {
+  const logicalSlots = [{ name: "reader", plugin: "pgoutput" }];
+  const judge = (change: Partial<Facts>) => summary(judgeSlotLimit({ ...facts, ...change }));
+  t.same(judge({}), []);
+  t.same(judge({ settings: { max_slot_wal_keep_size: "-1" } }), ["warns slot_limit"]);
+  t.same(judge({ logicalSlots }), ["warns slot_limit"]);
 });
 
 t.test("the last start says where the configuration is", async (t) => {

@@ -1,6 +1,8 @@
 /** Which of a server's settings become those of the new cluster. Pure. */
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
+import { libraryNames, moduleName } from "@quorate/config/paused-libraries.ts";
 import { defaultSettings, whyNotForAll } from "@quorate/config/postgres-settings.ts";
+import type { Facts } from "./facts.ts";
 
 /** These describe the old machine, its log files or its replication, or would stop or endanger every leader. */
 const ofOldServer = new RegExp(
@@ -29,6 +31,8 @@ const ofOldServer = new RegExp(
       "wal_(buffers|sync_method)$",
     ],
     ...["data_sync_retry$", "default_transaction_read_only$", "ignore_", "zero_damaged_pages$", "quorate"],
+    // Without these workers a job logs in over TCP, where a node asks for a password.
+    "cron\\.use_background_workers$",
   ].join("|")})`,
 );
 
@@ -63,6 +67,28 @@ export async function carriedSettings(
     }
   }
   return carried;
+}
+
+/**
+ * The catalogue replaces these defaults of extensions with values that suit a new cluster. An adopted server has been
+ * running with the extensions' own. A stopped server can't be asked for them.
+ */
+export function defaultsInForce({
+  settings,
+  databases,
+}: Pick<Facts, "settings" | "databases">): Record<string, string> {
+  const preloaded = libraryNames(settings["shared_preload_libraries"]).map(moduleName);
+  const isBefore55 = databases
+    .flatMap(({ extensions }) => extensions)
+    .some(({ name, version }) => name === "pg_partman" && /^(4|5\.[0-4])\./.test(version));
+  return {
+    ...(preloaded.includes("pg_cron") && { "cron.database_name": "postgres" }),
+    ...(preloaded.includes("pgaudit") && { "pgaudit.log": "none" }),
+    ...(preloaded.includes("pg_partman_bgw") && {
+      "pg_partman_bgw.dbname": "",
+      "pg_partman_bgw.role": isBefore55 ? "postgres" : "partman_maintainer",
+    }),
+  };
 }
 
 /** The settings in postmaster.opts, which has the arguments of a server's last start, each in double quotes. */

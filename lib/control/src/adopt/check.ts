@@ -7,7 +7,7 @@ import { sayFindings } from "../import/findings.ts";
 import { counted, say } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
 import { accessRules } from "./access-rules.ts";
-import { carriedSettings } from "./carried-settings.ts";
+import { carriedSettings, defaultsInForce } from "./carried-settings.ts";
 import { judgeStandbys } from "./closing.ts";
 import { type Facts, readFacts } from "./facts.ts";
 import {
@@ -16,6 +16,7 @@ import {
   judgeLogins,
   judgeLosses,
   judgeNames,
+  judgeSlotLimit,
   judgeStandbyNames,
   listed,
 } from "./findings.ts";
@@ -53,7 +54,7 @@ export async function check(
   say(`${where}: PostgreSQL ${build.version}, ${count}, ${formatBytes(bytes)}`);
   const major = Math.floor(build.number / 10_000);
   const app = freeAppName(facts);
-  const wanted = await carriedSettings(facts.settings);
+  const wanted = await carriedSettings({ ...defaultsInForce(facts), ...facts.settings });
   const trial = await tryHere(facts, wanted, await postgresPrograms(major), !isRunning);
   const rules = accessRules(facts.hba, [app, "quorate_monitor"]);
   const findings = [
@@ -62,6 +63,7 @@ export async function check(
     ...judgeNames(facts),
     ...judgeLogins(facts, isRunning),
     ...(isRunning ? judgeStandbyNames(facts) : []),
+    ...judgeSlotLimit(facts),
     ...rules.findings,
     ...blocks(
       configErrors.length > 0,

@@ -3,6 +3,7 @@ import { messageOf } from "@quorate/common";
 import { closedSchema, closedSchemaSql } from "@quorate/config/cluster-record.ts";
 import { libraryNames } from "@quorate/config/paused-libraries.ts";
 import type { HbaLine } from "./access-rules.ts";
+import { settingsInArguments } from "./carried-settings.ts";
 import { blocked, namePrefix } from "./primary.ts";
 import { bytesOf, type Sql } from "./sql.ts";
 
@@ -109,7 +110,7 @@ const clientsSql = `select distinct usename as user, datname as database, rolsup
   from pg_stat_activity a join pg_roles r on r.oid = usesysid left join pg_stat_ssl using (pid)
   where backend_type = 'client backend' and pid <> pg_backend_pid() and application_name !~ '^(Patroni|psql$|${namePrefix})'`;
 
-/** Later rows win. Patroni and containers give settings on the command line. */
+/** Later rows win. Short options of the command line, such as -N, show only in pg_settings. */
 const settingsSql = (withArguments: boolean): string => `select lower(name) as name, value from (
     select name, setting as value, seqno from pg_file_settings where name is not null
     union all select name, current_setting(name), null from pg_settings where source = 'command line' and ${withArguments}
@@ -136,6 +137,12 @@ async function readDatabase(server: Sql, name: string): Promise<Database> {
     hasTables:
       (await sql.list("select 1 from pg_class where oid >= 16384 and relkind = 'r' limit 1")).length > 0,
   };
+}
+
+/** pg_settings lacks custom settings, and the server's value of those that this session overrides. */
+async function readArguments(sql: Sql): Promise<Record<string, string>> {
+  const [options = ""] = await sql.list("select coalesce(pg_read_binary_file('postmaster.opts', true), '')");
+  return settingsInArguments(options);
 }
 
 /** `given`: the settings on the command line of a server that no longer runs. */
@@ -172,7 +179,10 @@ export async function readFacts(sql: Sql, given?: Readonly<Record<string, string
     ),
     sessionLibraries: loaded.flatMap(libraryNames).filter((name) => name !== ""),
     subscriptions: await sql.list("select subname from pg_subscription where subenabled order by 1"),
-    settings: { ...Object.fromEntries(settings.map(({ name, value }) => [name, value])), ...given },
+    settings: {
+      ...Object.fromEntries(settings.map(({ name, value }) => [name, value])),
+      ...(given ?? (await readArguments(sql))),
+    },
     configErrors: await sql.list(configErrorsSql),
     hba: await sql.query(hbaSql),
   };

@@ -168,6 +168,16 @@ export function judgeStandbyNames({ settings }: Facts): Finding[] {
   );
 }
 
+export function judgeSlotLimit({ settings, logicalSlots }: Facts): Finding[] {
+  const limit = settings["max_slot_wal_keep_size"];
+  return warns(
+    limit !== undefined || logicalSlots.length > 0,
+    "slot_limit",
+    `Its max_slot_wal_keep_size is ${limit ?? "-1"}, but the nodes choose a limit by the size of their disks, from 4 GB up. A consumer that falls further behind loses its slot.`,
+    "To choose the limit yourself, add --set max_slot_wal_keep_size=SIZE.",
+  );
+}
+
 export function judgeLosses(facts: Facts, isRunning: boolean, acceptsLoss: boolean): Finding[] {
   const loses = acceptsLoss ? warns : blocks;
   const accept = acceptsLoss ? [] : ["Or accept that with --accept-loss."];
