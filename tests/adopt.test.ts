@@ -1,8 +1,9 @@
 /** What an adoption finds on a real server, and what it does there. long/adopt.slow.test.ts has whole clusters. */
 
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { lstatSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { freePort, messageOf, runAsPostgres } from "@quorate/common";
+import { replaceConfiguration } from "@quorate/control/adopt/conversion.ts";
 import { StockDirectory } from "@quorate/control/leave/stock-directory.ts";
 import { checkSource } from "@quorate/control/providers/machines/adopt/first-node.ts";
 import { NewMachines, OldServer } from "@quorate/lab/machines/adoption.ts";
@@ -113,4 +114,45 @@ await t.test("the settings of a running server's command line come along", async
     options.join(" "),
   );
   t.has((await checkSource(old.url(), old.root, {})).settings, given);
+});
+
+await t.test("the check finds what would fail or admit more after the takeover", async (t) => {
+  const old = await OldServer.start(t, bin, {
+    hba: [
+      'host replication "replication" 127.0.0.2/32 md5 # "all"',
+      'host all \\\n  shop,"all" 127.0.0.2/32 md5',
+    ],
+  });
+  const on = await NewMachines.make(t);
+  const [preloaded, ofExtension] = ["preloaded.so", "member.so"].map((name) => path.join(on.root, name)) as [
+    string,
+    string,
+  ];
+  for (const file of [preloaded, ofExtension]) {
+    writeFileSync(file, "no library");
+  }
+  await old.sql(`create extension cube; create extension earthdistance; create extension pg_stat_statements;
+    update pg_proc set probin = '${ofExtension}' where proname = 'cube_dim'`);
+  await old.sql(`alter system set shared_preload_libraries = pg_stat_statements, '${preloaded}'`);
+  const { code, output } = await on.run(1, ["node", "init", "--adopt", old.url(), "--dry-run"]);
+  t.equal(code, 1);
+  const blocking = output.match(/^blocks .*/gm) ?? [];
+  t.match(blocking, [
+    /can't load .*preloaded\.so/,
+    /can't load .*member\.so/,
+    /quotes.*: [^,]*access\.conf:2\.$/,
+  ]);
+  t.equal(blocking.length, 3, output);
+});
+
+await t.test("a directory whose configuration is a link leaves no link for the backups", async (t) => {
+  const dir = t.testdir({
+    "site.conf": "work_mem = 7MB",
+    "postgresql.conf": t.fixture("symlink", "site.conf"),
+  });
+  await replaceConfiguration(dir);
+  const kept = path.join(dir, "postgresql.conf.before-adoption");
+  t.ok(lstatSync(kept).isFile());
+  t.match(readFileSync(kept, "utf8"), /link to site\.conf/);
+  t.equal(readFileSync(path.join(dir, "site.conf"), "utf8"), "work_mem = 7MB");
 });

@@ -1,12 +1,12 @@
 /** The decisions of an adoption that need no server. tests/long/adopt.slow.test.ts has the real ones. */
-import { globSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
+import { chmodSync, globSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync } from "node:fs";
 import path from "node:path";
 import { handleOf, keyOf } from "@quorate/config/joining.ts";
 import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
 import t from "tap";
 import { accessRules, type HbaLine } from "../src/adopt/access-rules.ts";
 import { carriedSettings, defaultsInForce, settingsInArguments } from "../src/adopt/carried-settings.ts";
-import { checkLinks } from "../src/adopt/directory.ts";
+import { checkEntries } from "../src/adopt/directory.ts";
 import type { Build, Client, Facts } from "../src/adopt/facts.ts";
 import {
   freeAppName,
@@ -34,6 +34,7 @@ const postgres = {
   collations: [],
   extensions: [],
   libraries: [],
+  extensionLibraries: [],
   unlogged: [],
   ownSchemas: [],
 };
@@ -155,13 +156,32 @@ t.test("a directory isn't moved if that would break the link to a tablespace", a
   const check = (target: string) => (): void => {
     rmSync(link, { force: true });
     symlinkSync(target, link);
-    checkLinks(path.join(dir, "main"));
+    checkEntries(path.join(dir, "main"));
   };
   symlinkSync("main", path.join(dir, "alias"));
   t.doesNotThrow(check(path.join(dir, "main2")));
   t.throws(check("../../main2"), /relative link/);
   t.throws(check(path.join(dir, "main/inner")), /would move with the data directory/);
   t.throws(check(path.join(dir, "alias/inner")), /would move with the data directory/);
+});
+
+t.test("a directory isn't moved if a backup couldn't read it", async (t) => {
+  const dir = t.testdir({ main: { pg_wal: {}, pg_tblspc: {}, log: { "a.log": "" } }, "server.crt": "" });
+  const data = path.join(dir, "main");
+  const check = (): void => checkEntries(data);
+  symlinkSync("log/a.log", path.join(data, "postgresql.conf"));
+  symlinkSync(path.join(dir, "server.crt"), path.join(data, "server.crt"));
+  t.doesNotThrow(check);
+  for (const [target, why] of [
+    ["a.log", /log.current is a relative link/],
+    [path.join(dir, "gone"), /doesn't exist/],
+  ] as const) {
+    symlinkSync(target, path.join(data, "log/current"));
+    t.throws(check, why);
+    rmSync(path.join(data, "log/current"));
+  }
+  chmodSync(path.join(data, "log/a.log"), 0);
+  t.throws(check, /a\.log can't be read/);
 });
 
 t.test("the extensions' SQL doesn't look for our sessions among those of the first superuser", async (t) => {

@@ -15,7 +15,19 @@ export type HbaLine = {
   readonly netmask: string | null;
   readonly method: string | null;
   readonly needsCertificate: boolean;
+  readonly hasQuotedKeyword?: boolean;
 };
+
+/** In quotes, a keyword is a plain name, but a rule would take it for the keyword. `text` begins with the line. */
+export function quotesKeyword(text: string): boolean {
+  const [line = ""] = text.replace(/\\\r?\n/g, "").split("\n", 1);
+  const [, databases = "", users = "", address = ""] = line.match(/(?:"[^"]*"|,\s*|[^\s",])+/g) ?? [];
+  return (
+    /(^|,\s*)"(all|same(user|role|group)|replication)"/.test(databases) ||
+    /(^|,\s*)"(all"|\+)/.test(users) ||
+    /^"(all|samehost|samenet)"/.test(address)
+  );
+}
 
 export type AccessRule = Readonly<Record<string, string | readonly string[] | null>>;
 
@@ -50,6 +62,7 @@ export function accessRules(
     poolerSettingsSchema.safeParse({ access: [ruleOf(line)] }).success;
   const used = remote.filter(({ type }) => type !== "hostgssenc");
   const invalid = used.filter((line) => !isValid(line));
+  const quoted = used.filter(({ hasQuotedKeyword }) => hasQuotedKeyword === true);
   const foreign = remote.filter((line) => line.type !== null && line.method !== "reject" && !allows(line));
   const access = [{ user: ownRoles, action: "allow" }, ...used.map(ruleOf)];
   const places = (some: readonly HbaLine[]): string => listed(some.map(({ place }) => place));
@@ -64,6 +77,12 @@ export function accessRules(
           ? `These lines can't become access rules of a gateway: ${places(invalid)}.`
           : `pg_hba.conf has ${used.length} lines for the network, which is more than a gateway takes.`,
         "Correct the file. The server needn't reload it.",
+      ),
+      ...blocks(
+        quoted.length > 0,
+        "hba_quotes",
+        `These lines have a keyword such as "all" in quotes, where it is a plain name. A gateway would take it for the keyword: ${places(quoted)}.`,
+        "Remove that name, or write it as a regular expression, like /^all$. The server needn't reload the file.",
       ),
       ...warns(
         foreign.length > 0,

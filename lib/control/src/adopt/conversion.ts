@@ -1,5 +1,6 @@
 /** Makes stock PostgreSQL's data into a node's. Every step can be repeated. The first leader adds the built-in roles. */
-import { readdir, rename, rm } from "node:fs/promises";
+import { lstatSync } from "node:fs";
+import { readdir, readlink, rename, rm } from "node:fs/promises";
 import path from "node:path";
 import { timelineOf } from "@quorate/backup/wal-archive.ts";
 import { codeOf, hasText, syncDirectory } from "@quorate/common";
@@ -12,12 +13,22 @@ import { listed } from "./findings.ts";
 import { longWorkMs, type PrivateServer, writeForPostgres } from "./private-server.ts";
 import type { Sql } from "./sql.ts";
 
-const configFiles = ["postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf"];
+export const configFiles: readonly string[] = [
+  "postgresql.conf",
+  "postgresql.auto.conf",
+  "pg_hba.conf",
+  "pg_ident.conf",
+];
 const emptyFile = "# If the adopted server had this file here, its name now ends in .before-adoption.\n";
 
 /** The old files name the old machine's paths, primary and archive. What is still needed is in the cluster's settings. */
 export async function replaceConfiguration(data: string): Promise<void> {
   for (const file of configFiles.map((name) => path.join(data, name))) {
+    if (lstatSync(file, { throwIfNoEntry: false })?.isSymbolicLink() === true) {
+      // pgBackRest refuses a link that leads into the data directory, or nowhere.
+      await writeForPostgres(`${file}.before-adoption`, `# This was a link to ${await readlink(file)}\n`);
+      await rm(file);
+    }
     if (!hasText(file, emptyFile)) {
       await rename(file, `${file}.before-adoption`).catch((error: unknown) =>
         codeOf(error) === "ENOENT" ? undefined : Promise.reject(error),

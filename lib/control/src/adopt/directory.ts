@@ -1,5 +1,6 @@
 /** The data directory of a stopped server becomes the first node's. It is renamed, so its size doesn't matter. */
 import {
+  constants,
   existsSync,
   lstatSync,
   readdirSync,
@@ -20,7 +21,7 @@ import { say } from "../report.ts";
 import { postgresPrograms } from "../upgrades/installation.ts";
 import { settingsInArguments } from "./carried-settings.ts";
 import { check } from "./check.ts";
-import { addOwnObjects, finishFirst } from "./conversion.ts";
+import { addOwnObjects, configFiles, finishFirst } from "./conversion.ts";
 import { type Facts, readFacts } from "./facts.ts";
 import { useNewerMinor } from "./findings.ts";
 import { blocked, checkMajor } from "./primary.ts";
@@ -35,23 +36,46 @@ const keepsWal = { wal_keep_size: "1TB" };
 
 const superuserSql = `select encode(${bytesOf("rolname")}, 'hex') as name from pg_authid where rolsuper and rolcanlogin order by oid limit 1`;
 
-/** The links to the WAL and to the tablespaces must still lead there when `data`, a real path, has been renamed. */
-export function checkLinks(data: string): void {
-  const spaces = readdirSync(path.join(data, "pg_tblspc")).map((name) => path.join("pg_tblspc", name));
-  const files = ["pg_wal", ...spaces].map((name) => path.join(data, name));
-  for (const link of files.filter((file) => lstatSync(file).isSymbolicLink())) {
-    const target = readlinkSync(link);
-    if (!path.isAbsolute(target)) {
+/** It must still lead there when `data` has been renamed, and pgBackRest must accept it. */
+function checkLink(data: string, link: string): void {
+  const target = readlinkSync(link);
+  if (!path.isAbsolute(target)) {
+    throw blocked(
+      `${link} is a relative link, which would break the move or the backups: make it absolute, or remove it`,
+    );
+  }
+  if (!existsSync(link)) {
+    throw blocked(`${link} leads to ${target}, which doesn't exist, so backups would fail: remove the link`);
+  }
+  if ([target, realpathSync(link)].some((each) => `${each}/`.startsWith(`${data}/`))) {
+    throw blocked(
+      `${link} leads to ${target}, which would move with the data directory. Move that elsewhere and correct the link, or start the server and give its URL`,
+    );
+  }
+}
+
+/** Refuses links and files that would break the move or the backups. `data` is a real path. */
+export function checkEntries(data: string, directory = data): void {
+  const { uid, gid } = postgresUser() ?? { uid: process.getuid?.(), gid: process.getgid?.() };
+  for (const name of readdirSync(directory)) {
+    const file = path.join(directory, name);
+    const entry = lstatSync(file);
+    if (entry.isSymbolicLink()) {
+      // The conversion replaces the configuration.
+      if (directory !== data || !configFiles.includes(name)) {
+        checkLink(data, file);
+      }
+      continue;
+    }
+    const rights = entry.mode >> (entry.uid === uid ? 6 : entry.gid === gid ? 3 : 0);
+    const needed = entry.isDirectory() ? constants.R_OK | constants.X_OK : constants.R_OK;
+    if ((rights & needed) !== needed) {
       throw blocked(
-        `${link} is a relative link, which would break when the directory moves: make it absolute`,
+        `${file} can't be read by the node's user (id ${uid}), so backups would fail: remove it, or change its owner or mode`,
       );
     }
-    if (
-      [target, existsSync(link) ? realpathSync(link) : ""].some((each) => `${each}/`.startsWith(`${data}/`))
-    ) {
-      throw blocked(
-        `${link} leads to ${target}, which would move with the data directory. Move that elsewhere and correct the link, or start the server and give its URL`,
-      );
+    if (entry.isDirectory()) {
+      checkEntries(data, file);
     }
   }
 }
@@ -83,7 +107,7 @@ async function checkFiles(data: string, nodeDir: string): Promise<number> {
   if (statSync(data).uid !== uid) {
     throw blocked(`${data} must belong to the user who will run the node (id ${uid}): use "chown -R"`);
   }
-  checkLinks(data);
+  checkEntries(data);
   let target = nodeDir;
   while (!existsSync(target)) {
     target = path.dirname(target);

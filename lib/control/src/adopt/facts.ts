@@ -2,7 +2,7 @@
 import { messageOf } from "@quorate/common";
 import { closedSchema, closedSchemaSql } from "@quorate/config/cluster-record.ts";
 import { libraryNames } from "@quorate/config/paused-libraries.ts";
-import type { HbaLine } from "./access-rules.ts";
+import { type HbaLine, quotesKeyword } from "./access-rules.ts";
 import { settingsInArguments } from "./carried-settings.ts";
 import { blocked, namePrefix } from "./primary.ts";
 import { bytesOf, type Sql } from "./sql.ts";
@@ -34,6 +34,7 @@ export type Database = {
   readonly extensions: readonly { readonly name: string; readonly version: string }[];
   /** Of functions in C that belong to no extension. */
   readonly libraries: readonly string[];
+  readonly extensionLibraries: readonly string[];
   /** Tables and sequences that have been used. */
   readonly unlogged: readonly string[];
   readonly ownSchemas: readonly string[];
@@ -93,8 +94,10 @@ const collationsSql = `
     select refobjid from pg_depend where refclassid = 'pg_collation'::regclass
     union select attcollation from pg_attribute union select unnest(indcollation) from pg_index)`;
 
-const librariesSql = `select distinct probin from pg_proc p where oid >= 16384 and probin is not null
-  and not exists (select from pg_depend where classid = 'pg_proc'::regclass and objid = p.oid and deptype = 'e')`;
+const librariesSql = (
+  ofExtensions: boolean,
+): string => `select distinct probin from pg_proc p where oid >= 16384 and probin is not null
+  and ${ofExtensions} = exists (select from pg_depend where classid = 'pg_proc'::regclass and objid = p.oid and deptype = 'e')`;
 
 const unloggedSql = `select oid::regclass::text from pg_class where relpersistence = 'u'
   and case relkind when 'r' then pg_relation_size(oid) > 0 when 'S' then pg_sequence_last_value(oid) is not null end order by 1`;
@@ -119,7 +122,7 @@ const settingsSql = (withArguments: boolean): string => `select lower(name) as n
 const configErrorsSql = `select concat(sourcefile, ':', sourceline, ': ', error) from pg_file_settings
   where name is null and error !~ 'without restarting'`;
 
-const hbaSql = `select concat(file_name, ':', line_number) as place, type, database as databases, user_name as users,
+const hbaSql = `select concat(file_name, ':', line_number) as place, file_name as file, line_number as number, type, database as databases, user_name as users,
   address, netmask, auth_method as method, coalesce(options::text ~ 'clientcert=', false) as "needsCertificate"
   from pg_hba_file_rules() with ordinality order by ordinality`;
 
@@ -129,7 +132,8 @@ async function readDatabase(server: Sql, name: string): Promise<Database> {
     name,
     collations: await sql.query(collationsSql),
     extensions: await sql.query("select extname as name, extversion as version from pg_extension order by 1"),
-    libraries: await sql.list(librariesSql),
+    libraries: await sql.list(librariesSql(false)),
+    extensionLibraries: await sql.list(librariesSql(true)),
     unlogged: await sql.list(unloggedSql),
     ownSchemas: await sql.list("select nspname from pg_namespace where nspname = any ($1)", [
       ["quorate", "quorate_cluster", closedSchema],
@@ -143,6 +147,24 @@ async function readDatabase(server: Sql, name: string): Promise<Database> {
 async function readArguments(sql: Sql): Promise<Record<string, string>> {
   const [options = ""] = await sql.list("select coalesce(pg_read_binary_file('postmaster.opts', true), '')");
   return settingsInArguments(options);
+}
+
+/** The view shows no quotes, so the files are read, too. */
+async function readHba(sql: Sql): Promise<HbaLine[]> {
+  const rows = await sql.query<HbaLine & { file: string; number: number }>(hbaSql);
+  const texts = new Map<string, string[]>();
+  for (const file of new Set(rows.map((row) => row.file))) {
+    texts.set(file, (await sql.list("select pg_read_binary_file($1)", [file])).join().split("\n"));
+  }
+  return rows.map(({ file, number, ...line }) => ({
+    ...line,
+    hasQuotedKeyword: quotesKeyword(
+      texts
+        .get(file)
+        ?.slice(number - 1)
+        .join("\n") ?? "",
+    ),
+  }));
 }
 
 /** `given`: the settings on the command line of a server that no longer runs. */
@@ -184,6 +206,6 @@ export async function readFacts(sql: Sql, given?: Readonly<Record<string, string
       ...(given ?? (await readArguments(sql))),
     },
     configErrors: await sql.list(configErrorsSql),
-    hba: await sql.query(hbaSql),
+    hba: await readHba(sql),
   };
 }

@@ -158,6 +158,28 @@ async function judgeExtensions(
   return [...findings, ...blocks(missing.length > 0, "library", text, `${byHand}, or drop what needs it.`)];
 }
 
+/**
+ * A library that was built for a newer minor release can need symbols that this server lacks. Other errors come from
+ * the library's own code, for example because it wants to be preloaded, so they show that it fits.
+ */
+async function judgeLoading(sql: Sql, libraries: readonly string[], binDir: string): Promise<Finding[]> {
+  const findings: Finding[] = [];
+  for (const name of new Set(libraries.filter((each) => hasLibrary(binDir, each)))) {
+    const why = await sql.query(`load ${quoteLiteral(name)}`).then(() => "", messageOf);
+    findings.push(
+      ...blocks(
+        /^(could not load|incompatible) library/.test(why),
+        "library",
+        `This machine's PostgreSQL can't load ${name}: ${why}.`,
+        "Install a build of it for this minor release of PostgreSQL on every machine, or drop what needs it.",
+      ),
+    );
+    // The session is kept if it has survived, because a library may use the symbols of an earlier one.
+    await sql.query("select").catch(() => sql.end());
+  }
+  return findings;
+}
+
 /** `ofBundles`: the nodes preload these by themselves, and only once they have them. */
 async function trySettings(sql: Sql, given: Texts, binDir: string, ofBundles: readonly string[]) {
   const [settings, findings] = [{} as Record<string, string>, [] as Finding[]];
@@ -214,11 +236,18 @@ export async function tryHere(
       await server.start({ fsync: "off", shared_buffers: "16MB" });
       const { sql } = server;
       const tried = await trySettings(sql, given, binDir, preloads);
+      const libraries = [
+        ...preloadSettings.flatMap((name) => libraryNames(given[name])),
+        ...facts.sessionLibraries,
+        ...facts.databases.flatMap((each) => [...each.extensionLibraries, ...each.libraries]),
+        ...(keepsSlots ? facts.logicalSlots.map(({ plugin }) => plugin) : []),
+      ];
       const all = [
         ...judgeBuild(facts.build, await sql.row<Build>(buildSql)),
         ...(await judgeCollations(sql, facts)),
         ...findings,
         ...(await judgeExtensions(sql, facts, binDir, keepsSlots)),
+        ...(await judgeLoading(sql, libraries, binDir)),
         ...tried.findings,
       ];
       return { findings: all, settings: tried.settings, bundles };
