@@ -13,6 +13,8 @@ export const staticFiles = [
   ["deploy/quorate-host.service", "usr/lib/systemd/system/quorate-host.service", "644"],
   ["deploy/quorate-tend.service", "usr/lib/systemd/system/quorate-tend.service", "644"],
   ["deploy/quorate-tend.timer", "usr/lib/systemd/system/quorate-tend.timer", "644"],
+  ["deploy/debian/needrestart.conf", "etc/needrestart/conf.d/quorate.conf", "644"],
+  ["deploy/debian/conffiles", "DEBIAN/conffiles", "644"],
   ["deploy/debian/postinst", "DEBIAN/postinst", "755"],
   ["deploy/debian/prerm", "DEBIAN/prerm", "755"],
   ["deploy/debian/postrm", "DEBIAN/postrm", "755"],

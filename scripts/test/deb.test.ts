@@ -4,7 +4,7 @@ import path from "node:path";
 import { run } from "@quorate/common";
 import { test } from "tap";
 import { contentsOf, debianVersion, isNeededToRun } from "../lib/deb.ts";
-import { addSources } from "../lib/deb-files.ts";
+import { addSources, staticFiles } from "../lib/deb-files.ts";
 import { repoRoot } from "../lib/repo.ts";
 
 const read = (file: string): string => readFileSync(path.join(repoRoot, file), "utf8");
@@ -56,4 +56,19 @@ test("/usr/bin/quorate starts the same programs as bin/quorate.js, with a cache 
   for (const home of [undefined, "/tmp"]) {
     t.equal(await started(home, "status"), `${process.pid}||./cli/src/main.ts status -x`);
   }
+});
+
+test("needrestart leaves the package's services running", async (t) => {
+  const overrides = staticFiles.filter(([, to]) => to.startsWith("etc/needrestart/conf.d/"));
+  const script = `our %nrconf; ${overrides.map(([from]) => read(from)).join("\n")}
+    for my $unit (@ARGV) { print "$unit " if grep { $unit =~ $_ && !$nrconf{override_rc}{$_} } keys %{$nrconf{override_rc}} }`;
+  const { stdout } = await run("perl", [
+    "-e",
+    script,
+    "quorate.service",
+    "quorate-host.service",
+    "ssh.service",
+  ]);
+  t.equal(stdout.trim(), "quorate.service quorate-host.service");
+  t.equal(read("deploy/debian/conffiles"), overrides.map(([, to]) => `/${to}\n`).join(""));
 });
