@@ -22,7 +22,7 @@ Tasks:
 Environment:
   QUORATE_RELEASE_ARCHIVE   the path or URL of a release archive, whose programs are used instead of a build
   QUORATE_SOURCE_DIR   a folder with PostgreSQL's source tarball, for use without a network
-  QUORATE_POSTGRES_VERSION   a major (17) or a minor (18.6) of PostgreSQL, or "newest" (default: the pinned one)
+  QUORATE_POSTGRES_VERSION   a major (18) or a minor (17.12) of PostgreSQL, or "newest" (default: the pinned one)
   QUORATE_CACHE_DIR    directory of built programs (default: /var/cache/quorate for root, otherwise ~/.cache/quorate)
 `;
 

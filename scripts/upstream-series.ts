@@ -3,7 +3,7 @@ import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf } from "@quorate/common";
 import { readChanges } from "@quorate/config/programs/postgres/plan.ts";
-import { defaultRelease } from "@quorate/config/programs/postgres/release.ts";
+import { newestRelease } from "@quorate/config/programs/postgres/release.ts";
 import { Command, Option } from "commander";
 import { newFile, readFixes } from "./lib/postgres/fixes.ts";
 import { repoRoot } from "./lib/repo.ts";
@@ -23,7 +23,7 @@ function main(): void {
   const command = new Command("upstream-series")
     .description("write the changes to PostgreSQL as patches for `git am` into an empty directory")
     .argument("<directory>")
-    .option("--major <number>", "of PostgreSQL", String(defaultRelease.major))
+    .option("--major <number>", "of PostgreSQL", String(newestRelease.major))
     .addOption(
       new Option("--fixes", "only the fixes of PostgreSQL's own faults, which each apply alone").conflicts(
         "major",

@@ -1,4 +1,4 @@
-// needs: postgres
+// needs: postgres, other-majors
 /** A real fleet of one host. `npm test -- --slow tests/fleet` has three, and all the other commands. */
 
 import { once } from "node:events";

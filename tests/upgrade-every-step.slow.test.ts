@@ -1,4 +1,4 @@
-// needs: postgres, earlier-release
+// needs: postgres, other-majors, earlier-release
 // timeout: 60 minutes
 /** The same test with all its steps. */
 process.env["QUORATE_EVERY_STEP"] ??= "1";

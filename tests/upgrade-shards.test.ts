@@ -1,4 +1,4 @@
-// needs: postgres, earlier-release, alone
+// needs: postgres, other-majors, earlier-release, alone
 /**
  * Two shards on machines of the last release get this one while clients transfer money between them. It prints how long
  * they have waited (docs/upgrade.md). upgrade-shards-killed.slow.test.ts also kills the command.

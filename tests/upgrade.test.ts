@@ -1,4 +1,4 @@
-// needs: postgres, earlier-release, alone
+// needs: postgres, other-majors, earlier-release, alone
 /**
  * Three machines that the last release has made, with its own PostgreSQL and SQL, get this one from npm's tarball.
  * Its slow size also goes back and forward again.

@@ -89,9 +89,10 @@ function addStartAndStop(program: Command): void {
       "build or download the programs that this release needs on this machine, without starting anything",
     )
     .addOption(
-      new Option("--major <number>", `the major version of PostgreSQL (default: ${defaultMajor})`).argParser(
-        parseMajor,
-      ),
+      new Option(
+        "--major <number>",
+        `the major version of PostgreSQL (default: those that this machine has built before, or else ${defaultMajor})`,
+      ).argParser(parseMajor),
     )
     .addOption(releaseArchiveOption())
     .addOption(jsonOption())

@@ -11,7 +11,7 @@ import { run } from "@quorate/common";
 import { cacheRoot } from "@quorate/config/programs/cache.ts";
 import { patchOptions } from "@quorate/config/programs/postgres/build.ts";
 import { readChanges } from "@quorate/config/programs/postgres/plan.ts";
-import { defaultRelease, pinnedRelease, tarballName } from "@quorate/config/programs/postgres/release.ts";
+import { newestRelease, pinnedRelease, tarballName } from "@quorate/config/programs/postgres/release.ts";
 import { ensureSource } from "@quorate/config/programs/postgres/source.ts";
 import { silent } from "@quorate/config/programs/progress.ts";
 import { t as all, test } from "tap";
@@ -94,7 +94,7 @@ PG_LOCK(1, First)
   }
 });
 
-if (build.major === defaultRelease.major) {
+if (build.major === newestRelease.major) {
   test("each fix of a fault of PostgreSQL applies alone, and needs nothing of the quorum", async (t) => {
     const fixes = readFixes(repoRoot);
     t.ok(fixes.length >= 16);

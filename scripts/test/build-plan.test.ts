@@ -11,13 +11,13 @@ import {
   planBuild,
   readChanges,
 } from "@quorate/config/programs/postgres/plan.ts";
-import { defaultRelease } from "@quorate/config/programs/postgres/release.ts";
+import { newestRelease } from "@quorate/config/programs/postgres/release.ts";
 import { matchingVersions } from "@quorate/config/programs/postgres/source.ts";
 import { test } from "tap";
 
 test("the key changes with each patch, its name and the variant, and with nothing else", async (t) => {
   const root = t.testdir({ extension: { patches: { "18": { "0001-a.patch": "x", "README.md": "y" } } } });
-  const key = () => planBuild(readChanges(root, 18), defaultRelease, "release").key;
+  const key = () => planBuild(readChanges(root, 18), newestRelease, "release").key;
   const first = key();
   t.equal(key(), first);
   t.match(first, /^18\.6-release-[0-9a-f]{12}$/);
@@ -28,14 +28,14 @@ test("the key changes with each patch, its name and the variant, and with nothin
   t.not(second, first);
   writeFileSync(path.join(root, "extension/patches/18/0002-b.patch"), "");
   t.not(key(), second);
-  t.not(planBuild(readChanges(root, 18), defaultRelease, "assert").key, key());
+  t.not(planBuild(readChanges(root, 18), newestRelease, "assert").key, key());
 });
 
 test("new files of the core belong to the key, and to a directory of the source tree", async (t) => {
   const root = t.testdir({
     extension: { patches: { "18": { "0001-a.patch": "x" } }, core: { "README.md": "" } },
   });
-  const key = () => planBuild(readChanges(root, 18), defaultRelease, "release").key;
+  const key = () => planBuild(readChanges(root, 18), newestRelease, "release").key;
   const first = key();
   writeFileSync(path.join(root, "extension/core/quorum.h"), "x");
   t.not(key(), first);
@@ -114,7 +114,7 @@ test("other suites come from the archive that the system uses, with its key", as
 test("only the pinned upstream version of a source package will do", async (t) => {
   const showsrc =
     "Package: postgresql-18\nVersion: 18.6-3\n\nVersion: 1:18.6-1~bpo\nVersion: 18.60-1\nVersion: 18.7-1\n";
-  t.same(matchingVersions(showsrc, defaultRelease), ["18.6-3", "1:18.6-1~bpo"]);
+  t.same(matchingVersions(showsrc, newestRelease), ["18.6-3", "1:18.6-1~bpo"]);
 });
 
 test("pruning keeps the build of a server that runs from a view with bundles", async (t) => {

@@ -13,7 +13,7 @@ import {
   rankOf,
 } from "@quorate/config/programs/postgres/offers.ts";
 import { readChanges } from "@quorate/config/programs/postgres/plan.ts";
-import { chosenMajor, defaultRelease, pinnedRelease } from "@quorate/config/programs/postgres/release.ts";
+import { chosenMajor, newestRelease, pinnedRelease } from "@quorate/config/programs/postgres/release.ts";
 import { silent } from "@quorate/config/programs/progress.ts";
 import { type Test, test } from "tap";
 import { majorsToTry, nextMajor, trialText, tryNewest } from "../lib/postgres/trial.ts";
@@ -44,7 +44,7 @@ function fakeBuilds(failing: Record<string, "build_failed" | "no_postgres_source
       return version;
     },
   };
-  const choose = (find: typeof findOffers, pinned = defaultRelease) =>
+  const choose = (find: typeof findOffers, pinned = newestRelease) =>
     ensureMinor(pinned, builds, silent, find);
   return { choose, tried };
 }
@@ -71,7 +71,7 @@ test("the offers of all places are sorted, and have the most trusted checksum", 
   await withEmptyCache(t, "");
   const folder = await temporary(t);
   process.env["QUORATE_SOURCE_DIR"] = folder;
-  for (const version of ["18.90", "18beta2", "17.1", defaultRelease.version]) {
+  for (const version of ["18.90", "18beta2", "17.1", newestRelease.version]) {
     await writeFile(path.join(folder, `postgresql-${version}.tar.bz2`), "");
   }
   const line = (version: string, sum = sha256) => ` ${sum} 1 postgresql-18_${version}.orig.tar.bz2\n`;
@@ -84,7 +84,7 @@ test("the offers of all places are sorted, and have the most trusted checksum", 
     folder: ofFolder,
     far: fail,
   });
-  t.same(releases.slice(0, -1), [release("18.101"), release("18.90"), defaultRelease, release("18rc1")]);
+  t.same(releases.slice(0, -1), [release("18.101"), release("18.90"), newestRelease, release("18rc1")]);
   t.match(releases.at(-1), { version: "18beta2", sha256: /^e3b0c442/ });
   t.same(failures, ["far: not in reach"]);
 });
@@ -95,7 +95,7 @@ test("the variable chooses the major, and its minor holds for no other", async (
   t.equal(await choose(offline, pinnedRelease(chosenMajor())), pinnedRelease(17).version);
   process.env["QUORATE_POSTGRES_VERSION"] = "17.99";
   t.equal(chosenMajor(), 17);
-  t.equal(await choose(offline), defaultRelease.version);
+  t.equal(await choose(offline), newestRelease.version);
   process.env["QUORATE_POSTGRES_VERSION"] = "17x";
   t.throws(chosenMajor, /17x is no version/);
   t.throws(() => pinnedRelease(16), /no patches for PostgreSQL 16\. Choose 17 or 18/);
@@ -112,13 +112,13 @@ test("a first build takes the newest minor that can be had and built", async (t)
 
 test("else it takes the pinned one", async (t) => {
   await withEmptyCache(t, "");
-  t.equal(await fakeBuilds().choose(offline), defaultRelease.version);
-  t.equal(await fakeBuilds().choose(offering("18.0", "18rc1")), defaultRelease.version, "never an older one");
+  t.equal(await fakeBuilds().choose(offline), newestRelease.version);
+  t.equal(await fakeBuilds().choose(offering("18.0", "18rc1")), newestRelease.version, "never an older one");
   const { choose, tried } = fakeBuilds({ "18.99": "build_failed" });
   await choose(offering("18.99"));
   await choose(fail);
-  t.same(tried, ["18.99", defaultRelease.version, defaultRelease.version]);
-  await t.rejects(fakeBuilds({ [defaultRelease.version]: "build_failed" }).choose(offline), /it failed/);
+  t.same(tried, ["18.99", newestRelease.version, newestRelease.version]);
+  await t.rejects(fakeBuilds({ [newestRelease.version]: "build_failed" }).choose(offline), /it failed/);
 });
 
 test("a newer source in QUORATE_SOURCE_DIR replaces a finished build, and is tried once", async (t) => {
@@ -130,10 +130,10 @@ test("a newer source in QUORATE_SOURCE_DIR replaces a finished build, and is tri
     await writeFile(path.join(folder, `postgresql-${version}.tar.bz2`), "");
     return choose(fail);
   };
-  t.equal(await withSource(defaultRelease.version), defaultRelease.version);
-  t.equal(await withSource("18.99"), defaultRelease.version);
+  t.equal(await withSource(newestRelease.version), newestRelease.version);
+  t.equal(await withSource("18.99"), newestRelease.version);
   process.env["QUORATE_NO_BUILD"] = "1";
-  t.equal(await withSource("18.98"), defaultRelease.version, "not where nothing may be built");
+  t.equal(await withSource("18.98"), newestRelease.version, "not where nothing may be built");
   process.env["QUORATE_NO_BUILD"] = "";
   t.equal(await choose(fail), "18.98");
   t.equal(tried.filter((version) => version === "18.99").length, 1);
@@ -160,7 +160,7 @@ test("nothing stands in for a minor that was named", async (t) => {
 test("only 18.6 gets the patches for its own faults", async (t) => {
   const fixes = (major: number, version: string) =>
     readChanges(repoRoot, major, version).patches.filter(({ name }) => name.startsWith("186")).length;
-  t.same([fixes(18, "18.6"), fixes(18, "18.7"), fixes(17, "17.12")], [5, 0, 0]);
+  t.same([fixes(18, "18.6"), fixes(18, "18.7"), fixes(17, "17.12")], [6, 0, 0]);
 });
 
 test("the patches apply to minors after the pinned ones, and the next major is tried", {

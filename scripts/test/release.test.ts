@@ -393,7 +393,10 @@ test("the known faults of a release name the PostgreSQL that lacks security fixe
     return [{ file: `${out}/q.tar.gz`, description: "It.", components }];
   });
   const contents = fs.readFileSync(`${place}/1.0.0/CONTENTS.md`, "utf8");
-  t.match(contents, /## Known faults\n\n- PostgreSQL 18\.6 lacks the security fixes.*--major 17.*\n\n## /);
+  t.match(
+    contents,
+    /## Known faults\n\n- PostgreSQL 18\.6 lacks the security fixes.*17\.12 has the fixes.*\n\n## /,
+  );
 });
 
 test("the reason for leaving out an extension says how a cluster gets it for the first time", async (t) => {

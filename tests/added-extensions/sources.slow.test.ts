@@ -1,6 +1,7 @@
 // needs: postgres, other-majors
 // timeout: 40 minutes
 /** Sources that need no PostgreSQL on the operator's machine, and the offer of an import. */
+
 import { chmodSync, cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -11,6 +12,7 @@ import { defaultMajor } from "@quorate/config/majors.ts";
 import { makeBundle } from "@quorate/config/programs/bundles/make.ts";
 import { postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import { quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
+import { binVariable } from "@quorate/lab/version.ts";
 import t from "tap";
 import { ask } from "../lib/in-place.ts";
 import { LoopbackMachines } from "../lib/loopback-machines.ts";
@@ -29,7 +31,7 @@ await t.test("a prebuilt bundle, a .deb and a bundle file", async (test) => {
 
   // An installation that ships a bundle under a name of the catalogue.
   cpSync(await made("hypopg"), at("shipped/share/quorate/bundles/hypopg.tar.gz"));
-  process.env["QUORATE_BIN_DIR"] = await makeView(at("postgres"), binDir, [at("shipped")]);
+  process.env[binVariable] = await makeView(at("postgres"), binDir, [at("shipped")]);
   await unpack(await made("packaged"), at("tree"));
   cpSync(at("tree/lib"), at(`deb/usr/lib/postgresql/${defaultMajor}/lib`), { recursive: true });
   cpSync(at("tree/share"), at(`deb/usr/share/postgresql/${defaultMajor}`), { recursive: true });
@@ -42,8 +44,8 @@ await t.test("a prebuilt bundle, a .deb and a bundle file", async (test) => {
   const on = await LoopbackMachines.start(test, 1, false);
   const old = await TestCluster.start(test, { nodes: 1, asMachines: false });
   // From here on, a command that looks for PostgreSQL on its own machine fails.
-  process.env["QUORATE_BIN_DIR"] = at("nothing");
-  test.teardown(() => void delete process.env["QUORATE_BIN_DIR"]);
+  process.env[binVariable] = at("nothing");
+  test.teardown(() => void delete process.env[binVariable]);
 
   await run(process.execPath, [quorateBin, "extension", "add", "hypopg", "--dir", old.dir]);
   await ask(old, "create extension hypopg");

@@ -1,4 +1,4 @@
-// needs: postgres
+// needs: postgres, other-majors
 /** A fleet of one host with its backups in S3 (s3rver, which checks only a key's id). */
 import { spawn } from "node:child_process";
 import { once } from "node:events";

@@ -1,4 +1,4 @@
-// needs: postgres, strace
+// needs: postgres, other-majors, strace
 // timeout: 60 minutes
 /** A dropped database comes back with every acknowledged row, and its kept data goes only when backups can replace it. */
 import { existsSync, renameSync, rmSync } from "node:fs";

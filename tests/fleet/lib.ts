@@ -9,16 +9,12 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { livePid, poll } from "@quorate/common";
 import { hostPaths } from "@quorate/config/host-config.ts";
-import { defaultMajor } from "@quorate/config/majors.ts";
 import type { Described } from "@quorate/fleet/databases.ts";
 import pg from "pg";
 import type { Test } from "tap";
 
 export const main = fileURLToPath(import.meta.resolve("@quorate/cli/main.ts"));
 export const hosts = ["h1", "h2", "h3"].slice(0, Number(process.env["QUORATE_HOSTS"] ?? 3));
-
-/** Fleets get the version that all other tests use, so that no second one has to be built. major.slow.test.ts tests the default. */
-const version = { QUORATE_POSTGRES_VERSION: String(defaultMajor) };
 
 export const until = <T>(what: string, probe: () => Promise<T> | T) =>
   poll(probe, { what, timeoutMs: 240_000, intervalMs: 1_000 });
@@ -32,8 +28,7 @@ export function testFleet(test: Test, kept?: string) {
   const run = async <T = Described>(words: string, more: string[] = [], env: object = {}): Promise<T> => {
     const args = [main, ...words.split(" "), ...more, "--json", "--dir", dir];
     return JSON.parse(
-      (await promisify(execFile)(process.execPath, args, { env: { ...version, ...process.env, ...env } }))
-        .stdout,
+      (await promisify(execFile)(process.execPath, args, { env: { ...process.env, ...env } })).stdout,
     );
   };
   const paths = (host: string) => hostPaths(path.join(dir, "hosts", host));

@@ -1,4 +1,4 @@
-// needs: postgres, root, own-network
+// needs: postgres, other-majors, root, own-network
 // timeout: 60 minutes
 /**
  * A host is installed as docs/fleet.md says, on XFS. A busy
@@ -10,6 +10,7 @@ import { once } from "node:events";
 import { chmodSync, mkdtempSync, rmSync, statfsSync, statSync } from "node:fs";
 import { networkInterfaces, tmpdir } from "node:os";
 import { poll, run, sleep } from "@quorate/common";
+import { binVariable } from "@quorate/lab/version.ts";
 import t from "tap";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { main, query } from "./lib.ts";
@@ -45,7 +46,7 @@ const owner = statSync(`${dir}/disk/h1`);
 const service = spawn(process.execPath, [main, "fleet", "run", `${dir}/disk/h1`], {
   uid: owner.uid,
   gid: owner.gid,
-  env: { ...process.env, QUORATE_BIN_DIR: (await ensurePostgres()).bin },
+  env: { ...process.env, [binVariable]: (await ensurePostgres()).bin },
   stdio: ["ignore", "ignore", "inherit"],
 });
 const exited = once(service, "exit");

@@ -1,4 +1,4 @@
-// needs: postgres, strace, alone
+// needs: postgres, other-majors, strace, alone
 // timeout: 60 minutes
 /** The register, fleet.json and a host disagree. Each cluster has one node. */
 import { execFileSync, spawn } from "node:child_process";

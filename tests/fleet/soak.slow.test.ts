@@ -1,4 +1,4 @@
-// needs: postgres, alone
+// needs: postgres, other-majors, alone
 // timeout: 1440 minutes
 /**
  * QUORATE_CLUSTERS real clusters of three nodes on this machine. QUORATE_VISITORS clients go from one

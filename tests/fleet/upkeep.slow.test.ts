@@ -1,4 +1,4 @@
-// needs: postgres, strace
+// needs: postgres, other-majors, strace
 // timeout: 60 minutes
 /** What a fleet needs over the years. */
 import { readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";

@@ -1,4 +1,4 @@
-// needs: postgres, strace
+// needs: postgres, other-majors, strace
 // timeout: 60 minutes
 /** A real fleet, through its commands and its gateway. */
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";

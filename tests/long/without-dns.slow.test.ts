@@ -3,6 +3,7 @@
  * Nodes that have names change leaders, and restart, while their resolver fails or hangs. The file runs itself again in
  * namespaces for network and mounts, where it is the only name server.
  */
+
 import { execFileSync, spawnSync } from "node:child_process";
 import { createSocket } from "node:dgram";
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -14,6 +15,7 @@ import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { Service } from "@quorate/lab/machines/site.ts";
 import { tellIfFailed } from "@quorate/lab/told.ts";
+import { binVariable } from "@quorate/lab/version.ts";
 import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { repoRoot } from "../../scripts/lib/repo.ts";
 
@@ -69,7 +71,7 @@ test("a cluster of named nodes needs no resolver", { skip: !canIsolate && "needs
   const cli = [process.execPath, `${repoRoot}/cli/src/main.ts`];
   const envOf = (id: string) => ({
     QUORATE_DIR: `${root}/${id}`,
-    QUORATE_BIN_DIR: bin,
+    [binVariable]: bin,
     QUORATE_CACHE_DIR: cacheRoot(),
     XDG_CONFIG_HOME: `${root}/${id}.config`,
   });

@@ -1,12 +1,14 @@
 // needs: postgres
 // timeout: 60 minutes
 /** Shards on machines, managed from afar: they join, grow, shrink, and are restored. */
+
 import { writeFileSync } from "node:fs";
 import path from "node:path";
 import { poll } from "@quorate/common";
 import { postgresPrograms } from "@quorate/control/upgrades/installation.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate } from "@quorate/lab/clusters/cluster.ts";
+import { binVariable } from "@quorate/lab/version.ts";
 import { test } from "tap";
 import { endedAt } from "../lib/interrupted.ts";
 import { stepsOf } from "./lib/by-hand.ts";
@@ -16,7 +18,7 @@ const totalSql = "select count(distinct n)::int, sum(credit)::int from accounts"
 const refusal = (stderr: RegExp) => ({ code: 1, stderr });
 
 test("shards on machines", async (t) => {
-  process.env["QUORATE_BIN_DIR"] = await postgresPrograms();
+  process.env[binVariable] = await postgresPrograms();
   const site = await ShardMachines.prepare(t);
   site.list("s1", "s2");
   await site.found("s1");

@@ -1,7 +1,7 @@
 /** The commands of a fleet. */
 
 import { codeOf, messageOf } from "@quorate/common";
-import { defaultFleetMajor } from "@quorate/config/majors.ts";
+import { defaultMajor } from "@quorate/config/majors.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import type { Input, Name, Result } from "@quorate/fleet/operations.ts";
 import { type Command, InvalidArgumentError } from "commander";
@@ -75,7 +75,7 @@ const withFleetOptions = (command: Command): Command =>
     .option("--no-backup", "don't make backups")
     .option(
       "--major <version>",
-      `the major version of PostgreSQL for new databases (default in a new fleet: ${defaultFleetMajor})`,
+      `the major version of PostgreSQL for new databases (default in a new fleet: ${defaultMajor})`,
       parseMajor,
     )
     .option(

@@ -42,7 +42,8 @@ import {
   startBySystemd,
 } from "@quorate/control/providers/machines/service.ts";
 import { reporter, say, shellWord } from "@quorate/control/report.ts";
-import { isRoot } from "@quorate/control/upgrades/installation.ts";
+import { securityWarnings } from "@quorate/control/status/postgres-security.ts";
+import { isRoot, versionOfPrograms } from "@quorate/control/upgrades/installation.ts";
 import { followInstallation } from "@quorate/control/upgrades/prepare.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { parseHostNames, parseMajor, parseResourceManagerId } from "./options.ts";
@@ -239,6 +240,10 @@ export async function init(given: MachineOptions): Promise<void> {
       ? "It makes NO BACKUPS, because --backup is missing."
       : 'Backups are encrypted. Keep the output of "quorate secret backup" in a safe place: no restore works without it.',
   );
+  const { binDir } = loadSidecarConfig(path.join(request.machine.dir, machineFiles.config)).postgres;
+  for (const warning of securityWarnings([await versionOfPrograms(binDir)])) {
+    say(warning);
+  }
   if (options.fromBackup !== undefined) {
     say(policyAdvice);
   }

@@ -4,16 +4,13 @@ import path from "node:path";
 import { nodePaths } from "./node-paths.ts";
 
 export const majors: readonly number[] = [17, 18];
-/** Of a new cluster. */
-export const defaultMajor = 18;
-/**
- * Of a new fleet: the newest whose pinned release has no known security holes. A host's servers share one system user,
- * so a tenant that can run code in its own server reaches all the others.
- */
-export const defaultFleetMajor = 17;
+/** Of a new cluster or fleet: the newest whose pinned release has all published security fixes. */
+export const defaultMajor = 17;
+/** The first that Quorate ran on. Files and variables that name no major version mean this one. */
+export const unnamedMajor = 18;
 
 export const programsVariable = (major: number): string =>
-  major === defaultMajor ? "QUORATE_BIN_DIR" : `QUORATE_BIN_DIR_${major}`;
+  major === unnamedMajor ? "QUORATE_BIN_DIR" : `QUORATE_BIN_DIR_${major}`;
 
 /** The bin directory that the variable names, or else the package's. A clone has none: it builds them. */
 export function installedPrograms(major: number): string | undefined {

@@ -1,4 +1,4 @@
-import { defaultFleetMajor } from "@quorate/config/majors.ts";
+import { defaultMajor } from "@quorate/config/majors.ts";
 import { pinnedReleases } from "@quorate/config/programs/postgres/release.ts";
 import { test } from "tap";
 import { securityWarning, securityWarnings } from "../src/status/postgres-security.ts";
@@ -14,11 +14,11 @@ test("which releases lack security fixes", async (t) => {
   t.equal(securityWarnings(["18.6", null, "18.7", "18.6"]).length, 1);
 });
 
-test("the warning says what is at risk, and names the pinned release that new fleets take", async (t) => {
+test("the warning says what is at risk, and names the pinned release that new clusters take", async (t) => {
   const safe = pinnedReleases.findLast(({ version }) => securityWarning(version) === undefined);
-  t.equal(defaultFleetMajor, safe?.major);
-  t.match(securityWarning("18.6"), /48 CVEs.* run code as the server's system user/);
-  t.match(securityWarning("18.6"), `--major ${safe?.major}: PostgreSQL ${safe?.version} has the fixes`);
+  t.equal(defaultMajor, safe?.major);
+  t.match(securityWarning("18.6"), /50 CVEs.* run code as the server's system user/);
+  t.match(securityWarning("18.6"), `PostgreSQL ${safe?.version} has the fixes`);
   t.match(securityWarning("17.11"), /run code .* Move to 17\.12 [^-]*-new-minor\)\.$/);
 });
 

@@ -2,7 +2,7 @@
 import { readdirSync, readFileSync } from "node:fs";
 import path from "node:path";
 import { type Patch, readChanges } from "@quorate/config/programs/postgres/plan.ts";
-import { defaultRelease } from "@quorate/config/programs/postgres/release.ts";
+import { newestRelease } from "@quorate/config/programs/postgres/release.ts";
 
 export const fixTestsIn = (root: string): string => path.join(root, "extension/patches/tests");
 
@@ -26,7 +26,7 @@ export function newFile(file: string, content: Uint8Array): string {
 /** Each applies alone to the stock source of the default release, and adds its test to src/test/recovery. */
 export function readFixes(root: string): Patch[] {
   const tests = readdirSync(fixTestsIn(root)).filter((name) => name.endsWith(".pl"));
-  return readChanges(root, defaultRelease.major).patches.flatMap(({ name, content }) => {
+  return readChanges(root, newestRelease.major).patches.flatMap(({ name, content }) => {
     const number = name.slice(0, 4);
     const test = tests.find((each) => each.startsWith(number));
     if (test === undefined) {

@@ -1,4 +1,5 @@
 /** The one service of a fleet's machine. It keeps the three shared processes running, and carries out orders. */
+
 import { randomUUID, X509Certificate } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import path from "node:path";
@@ -33,6 +34,7 @@ import {
   nextHostConfig,
   nodesAt,
 } from "@quorate/config/host-config.ts";
+import { unnamedMajor } from "@quorate/config/majors.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { letPostgresRead, writeJson } from "@quorate/control/providers/local/files.ts";
 import { gatewayMain } from "@quorate/control/providers/local/programs.ts";
@@ -64,7 +66,7 @@ if (process.argv.includes("--check")) {
 // Root builds what is missing, because the host's user can't write to root's cache.
 let host: Host = {
   dir,
-  binDir: await postgresPrograms(),
+  binDir: await postgresPrograms(unnamedMajor),
   pgbackrest: config.backup && (await pgbackrestProgram()),
 };
 if (config.major !== undefined) {

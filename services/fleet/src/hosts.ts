@@ -33,7 +33,8 @@ import {
   registerClusterName,
   slotPorts,
 } from "@quorate/config/host-config.ts";
-import { defaultFleetMajor, defaultMajor, programsVariable } from "@quorate/config/majors.ts";
+import { unnamedMajor } from "@quorate/config/majors.ts";
+import { chosenMajor } from "@quorate/config/programs/postgres/release.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
 import { betweenSteps } from "@quorate/control/interrupt.ts";
 import { checkReachable } from "@quorate/control/providers/local/files.ts";
@@ -132,16 +133,6 @@ const differs = (given: unknown, kept: unknown): boolean => JSON.stringify(given
 export const mayBecome = (known: Backups & Pick<Fleet, "isFounded">, { backup }: Backups): boolean =>
   !differs(backup, known.backup) || (!known.isFounded && backup !== undefined && known.backup !== undefined);
 
-/** Whoever has chosen a PostgreSQL by a variable gets that one. */
-function majorOfNewFleet(): number {
-  const version = process.env["QUORATE_POSTGRES_VERSION"];
-  if (version) {
-    return Number.parseInt(version, 10) || defaultMajor;
-  }
-  const isChosen = (major: number): boolean => Boolean(process.env[programsVariable(major)]);
-  return isChosen(defaultMajor) && !isChosen(defaultFleetMajor) ? defaultMajor : defaultFleetMajor;
-}
-
 async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
   const hosts = withHosts(
     [],
@@ -167,7 +158,7 @@ async function planFleet(dir: string, options: InitOptions): Promise<Fleet> {
     version: 0,
     earlier: {},
     nodes: keeper.length,
-    major: majorOfNewFleet(),
+    major: chosenMajor(),
     isFounded: false,
     draining: [],
     former: [],
@@ -328,7 +319,7 @@ async function startLocal(fleet: Fleet): Promise<string[]> {
     const paths = hostPaths(hostDir(fleet, id));
     if (livePid(paths.pidFile("agent")) === undefined) {
       // A first build takes longer than an agent is waited for.
-      await Promise.all([postgresPrograms(), fleet.backup && pgbackrestProgram()]);
+      await Promise.all([postgresPrograms(unnamedMajor), fleet.backup && pgbackrestProgram()]);
       const log = asOwnerOf(hostDir(fleet, id), () => {
         mkdirSync(path.dirname(paths.log("agent")), { recursive: true });
         return openSync(paths.log("agent"), "a");

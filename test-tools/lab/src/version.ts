@@ -1,7 +1,11 @@
 /** What the PostgreSQL under test has. QUORATE_POSTGRES_VERSION chooses it. */
+import { programsVariable } from "@quorate/config/majors.ts";
 import { chosenMajor } from "@quorate/config/programs/postgres/release.ts";
 
 export const major = chosenMajor();
+
+/** The variable that names its programs. */
+export const binVariable = programsVariable(major);
 
 /** The cases or options that need PostgreSQL 18, to be spread into a list. */
 export const since18 = <const T>(...items: T[]): T[] => (major >= 18 ? items : []);

@@ -5,7 +5,7 @@ import { existsSync } from "node:fs";
 import path from "node:path";
 import { cacheRoot, canRunServers, libpqHost } from "@quorate/common";
 import { findInstalledBuild } from "@quorate/config/builds.ts";
-import { defaultMajor } from "@quorate/config/majors.ts";
+import { majors } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { type ClusterNode, type Deployment, findNode, type Shard } from "../deployment/deployment.ts";
 import { leaderNode, takeAwakePicture } from "../deployment/observe.ts";
@@ -98,7 +98,11 @@ async function findPsql({ file }: Shard): Promise<string> {
   const program =
     among(file.binDir, process.env["QUORATE_BIN_DIR"], packaged("postgres/bin")) ??
     (canRunServers()
-      ? among(await findInstalledBuild({ cache: cacheRoot(), major: defaultMajor }))
+      ? among(
+          ...(await Promise.all(
+            majors.toReversed().map((major) => findInstalledBuild({ cache: cacheRoot(), major })),
+          )),
+        )
       : undefined) ??
     among(...onPath);
   if (program === undefined) {

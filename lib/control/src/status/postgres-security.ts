@@ -4,7 +4,7 @@
 const fixes = {
   day: "12 November 2026",
   /** By its release notes and advisories. */
-  risk: "They close 48 CVEs, and some of those let anybody who can create objects in a database run code as the server's system user.",
+  risk: "They close about 50 CVEs, and some of those let anybody who can create objects in a database run code as the server's system user.",
   /** For each major, the first minor that has them. */
   firstMinors: new Map([
     [17, 12],
@@ -25,7 +25,7 @@ export function securityWarning(version: string): string | undefined {
   const alternative =
     Number(major) === pinned.major
       ? ""
-      : ` If you can't trust all users, make the cluster with --major ${pinned.major}: PostgreSQL ${pinned.version} has the fixes.`;
+      : ` PostgreSQL ${pinned.version} has the fixes, and new clusters get it unless you choose another --major.`;
   return (
     `PostgreSQL ${name} lacks the security fixes of ${fixes.day}. ${fixes.risk} ` +
     `Move to ${major}.${firstMinor} or later as soon as you can get it (docs/porting.md#a-new-minor).${alternative}`

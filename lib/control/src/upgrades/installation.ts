@@ -8,8 +8,9 @@ import { existsSync } from "node:fs";
 import path from "node:path";
 import { buildAddon, findOsUser, messageOf, needServers, run } from "@quorate/common";
 import { readableProgram } from "@quorate/common/drop-root.ts";
-import { defaultMajor, installedPrograms, programsVariable } from "@quorate/config/majors.ts";
+import { installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
+import { chosenMajor } from "@quorate/config/programs/postgres/release.ts";
 import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
 
@@ -95,9 +96,7 @@ function forNodes(file: string): string {
   return user === undefined ? file : readableProgram(user)(file);
 }
 
-async function cachedPrograms(wanted: number | undefined): Promise<string> {
-  const { chosenMajor } = await import("@quorate/config/programs/postgres/release.ts");
-  const major = wanted ?? chosenMajor();
+async function cachedPrograms(major: number): Promise<string> {
   const archived = (await archives()).archivedPostgres(major);
   if (archived !== undefined) {
     return path.join(archived, "bin");
@@ -107,8 +106,7 @@ async function cachedPrograms(wanted: number | undefined): Promise<string> {
 }
 
 /** The installed ones, or else those in the cache. */
-export async function postgresPrograms(wanted?: number): Promise<string> {
-  const major = wanted ?? defaultMajor;
+export async function postgresPrograms(major = chosenMajor()): Promise<string> {
   const binDir = installedPrograms(major);
   if (binDir === undefined) {
     if (packaged("postgres") !== undefined) {
@@ -118,7 +116,7 @@ export async function postgresPrograms(wanted?: number): Promise<string> {
       );
     }
     needServers(`this command runs programs of PostgreSQL ${major}, so it`);
-    const bin = await cachedPrograms(wanted);
+    const bin = await cachedPrograms(major);
     nativeTransport();
     return bin;
   }
@@ -132,9 +130,14 @@ export async function postgresPrograms(wanted?: number): Promise<string> {
   );
 }
 
-export async function majorOfPrograms(binDir: string): Promise<number | undefined> {
+/** Such as "17.12". Null: they don't run. */
+export async function versionOfPrograms(binDir: string): Promise<string | null> {
   const said = await run(path.join(binDir, "postgres"), ["--version"]).catch(() => undefined);
-  return Number(/\(PostgreSQL\) (\d+)/.exec(said?.stdout ?? "")?.[1]) || undefined;
+  return /\(PostgreSQL\) (\S+)/.exec(said?.stdout ?? "")?.[1] ?? null;
+}
+
+export async function majorOfPrograms(binDir: string): Promise<number | undefined> {
+  return Number.parseInt((await versionOfPrograms(binDir)) ?? "", 10) || undefined;
 }
 
 /**

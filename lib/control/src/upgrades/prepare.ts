@@ -1,10 +1,13 @@
 /** Gets this machine ready for the installed release: quorate prepare, and the start of a node that is older. */
-import { existsSync, statSync } from "node:fs";
+import { existsSync, globSync, statSync } from "node:fs";
 import path from "node:path";
 import { formats, messageOf, postgresUser, readToEdit, writeAsOwnerOf } from "@quorate/common";
 import { readableProgram } from "@quorate/common/drop-root.ts";
 import { waysOfCluster, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
+import { majors } from "@quorate/config/majors.ts";
+import { cacheRoot } from "@quorate/config/programs/cache.ts";
+import { versionVariable } from "@quorate/config/programs/postgres/release.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { nodesNamedIn, releasesOf, whyNotRunningPostgres } from "@quorate/proto/peer-releases.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -29,10 +32,21 @@ export async function prepareMachine(major: number | undefined): Promise<string>
   return binDir;
 }
 
+/** An earlier release has built these, so this machine's nodes may run them. */
+function majorsInCache(): number[] {
+  const isBuilt = (major: number): boolean =>
+    globSync(`postgres/${major}.*-release-*/ext-*/bin`, { cwd: cacheRoot() }).length > 0;
+  return process.env[versionVariable] ? [] : majors.filter(isBuilt);
+}
+
 export async function prepare(major: number | undefined) {
-  const binDir = await prepareMachine(major);
+  const [first, ...others] = major === undefined ? majorsInCache() : [major];
+  let binDir = "";
+  for (const each of [first, ...others]) {
+    binDir = await prepareMachine(each);
+    say(`PostgreSQL is ready in ${binDir}`);
+  }
   const pgbackrest = await pgbackrestProgram();
-  say(`PostgreSQL is ready in ${binDir}`);
   return { binDir, pgbackrest, nativeTransport: nativeTransport() };
 }
 

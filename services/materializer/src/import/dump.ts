@@ -40,13 +40,6 @@ const beforePostgres = [
 const withHeir = (script: string, heir: string): string =>
   beforePostgres.reduce((sql, pattern) => sql.replace(pattern, (_, start) => start + heir), script);
 
-/** 17.12 keeps a version of each column among its options. The pg_dump of 18.6 takes it for one that can be set. */
-export const withoutColumnVersions = (script: string): string =>
-  script.replace(/^(ALTER .* ALTER COLUMN .* SET )\((.*\bpg_attver=\d+.*)\);$/gm, (_, start, all: string) => {
-    const rest = all.split(", ").filter((option) => !option.startsWith("pg_attver="));
-    return rest.length === 0 ? "" : `${start}(${rest.join(", ")});`;
-  });
-
 /** Begins the titles of the first steps after the copy has begun: the keys of large tables. */
 export const keyTitle = "the key ";
 
@@ -166,9 +159,7 @@ export class Dump implements AsyncDisposable {
       `--restrict-key=${key}`,
       "--no-tablespaces",
     );
-    const sql = withoutColumnVersions(script)
-      .replace(`\\restrict ${key}`, "")
-      .replace(`\\unrestrict ${key}`, "");
+    const sql = script.replace(`\\restrict ${key}`, "").replace(`\\unrestrict ${key}`, "");
     return this.#heir === undefined ? sql : withHeir(sql, this.#heir);
   }
 

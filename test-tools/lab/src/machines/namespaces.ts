@@ -3,6 +3,7 @@
  * a file. These files are in memory: on the host's one disk, whatever else writes there would stall all machines at once.
  * The machines run this clone. Or each has a clone of an earlier release, and later gets this one from npm's tarball.
  */
+
 import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
@@ -14,6 +15,7 @@ import { ensurePgbackrest } from "../../../../scripts/pgbackrest.ts";
 import { NetLab } from "../clusters/netlab.ts";
 import { shutDown } from "../servers/disk.ts";
 import type { Teardown } from "../told.ts";
+import { binVariable } from "../version.ts";
 import { installPackage, packClone } from "./npm-package.ts";
 import type { BuiltRelease } from "./releases.ts";
 import { Service, type Site, typing } from "./site.ts";
@@ -104,8 +106,8 @@ export async function namespaceSite(
     XDG_CONFIG_HOME: undefined,
     // Each release must find its own programs.
     ...(earlier === undefined
-      ? { QUORATE_BIN_DIR: bin }
-      : { QUORATE_BIN_DIR: undefined, NODE_COMPILE_CACHE: undefined }),
+      ? { [binVariable]: bin }
+      : { [binVariable]: undefined, NODE_COMPILE_CACHE: undefined }),
   });
   const switchOn = (machine: string, line: string): string[] => {
     const layers = `upperdir=${disks}/${machine}.changes,workdir=${disks}/${machine}.work`;

@@ -3,7 +3,6 @@ import { existsSync, mkdirSync, renameSync, rmSync } from "node:fs";
 import path from "node:path";
 import { run } from "@quorate/common";
 import { cacheRoot, makeCacheDirectory, withLock } from "@quorate/config/programs/cache.ts";
-import { ensurePostgres } from "../../../../scripts/build-postgres.ts";
 import { hostLimits } from "../../../../scripts/lib/host-limits.ts";
 import { repoRoot } from "../../../../scripts/lib/repo.ts";
 
@@ -87,8 +86,6 @@ export async function ensureRelease(release: Release): Promise<BuiltRelease> {
   const node = nodeOf(root);
   // A minor version may be newer than the release.
   const major = /^\d+/.exec(process.env["QUORATE_POSTGRES_VERSION"] ?? "")?.[0];
-  // Until a patch changes, the last release shares its build with this tree, which must get the usual options.
-  await ensurePostgres({ flavour: "patched" });
   const { stdout } = await run(node, ["scripts/build-postgres.ts"], {
     cwd: root,
     env: { QUORATE_POSTGRES_VERSION: major, CFLAGS: quickOptions },

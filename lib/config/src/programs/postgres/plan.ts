@@ -5,7 +5,7 @@ import { arch } from "node:os";
 import path from "node:path";
 import { commonErrors } from "@quorate/common";
 import { type PatchText, replaceHunks } from "./hunks.ts";
-import { defaultRelease, type PostgresRelease, pinnedReleases } from "./release.ts";
+import { newestRelease, type PostgresRelease, pinnedReleases } from "./release.ts";
 
 export type Variant = "release" | "assert";
 
@@ -82,7 +82,7 @@ function readPatches(root: string, major: number, version: string | undefined): 
   const name = `extension/patches/${major}/replaced.diff`;
   const file = path.join(root, name);
   const shared = existsSync(file)
-    ? replaceHunks(seriesOf(defaultRelease.major), { name, text: readFileSync(file, "utf8") })
+    ? replaceHunks(seriesOf(newestRelease.major), { name, text: readFileSync(file, "utf8") })
     : [];
   const fixes = version === undefined ? [] : seriesOf(version);
   return [...shared, ...seriesOf(major), ...fixes].map((patch) => ({

@@ -1,5 +1,6 @@
 /** The PostgreSQL releases that our patch series are made for. */
 import { commonErrors } from "@quorate/common";
+import { defaultMajor, programsVariable, unnamedMajor } from "../../majors.ts";
 
 export type PostgresRelease = {
   readonly major: number;
@@ -8,7 +9,8 @@ export type PostgresRelease = {
   readonly sha256: string;
 };
 
-export const defaultRelease: PostgresRelease = {
+/** The patch series is written for this one, and the others take it from there. */
+export const newestRelease: PostgresRelease = {
   major: 18,
   version: "18.6",
   sha256: "555610c24d53e4316da5b7d3fc25c279d96856d5e0e23ee308c328c5fa881d9f",
@@ -17,19 +19,20 @@ export const defaultRelease: PostgresRelease = {
 /** One for each major version that Quorate runs on, oldest first. */
 export const pinnedReleases: readonly PostgresRelease[] = [
   { major: 17, version: "17.12", sha256: "9cf136a703d8ee2f83465c43be4e9e8e7930c82b0bfba13be7e2537be769ac55" },
-  defaultRelease,
+  newestRelease,
 ];
 
 export const versionVariable = "QUORATE_POSTGRES_VERSION";
 
-/** The major version of everything that doesn't name one. */
+/** The major version of whatever is new and names none. Whoever has chosen a PostgreSQL by a variable gets that one. */
 export function chosenMajor(): number {
   const wanted = process.env[versionVariable] ?? "";
   if (wanted === "" || wanted === "newest") {
-    return defaultRelease.major;
+    const isChosen = (major: number): boolean => Boolean(process.env[programsVariable(major)]);
+    return isChosen(unnamedMajor) && !isChosen(defaultMajor) ? unnamedMajor : defaultMajor;
   }
   if (!/^\d+(\.\d+)?$/.test(wanted)) {
-    const { major, version } = defaultRelease;
+    const { major, version } = pinnedRelease(defaultMajor);
     throw commonErrors.error(
       "no_postgres_source",
       `${versionVariable}=${wanted} is no version. Write it like ${major} or ${version}, or write "newest".`,

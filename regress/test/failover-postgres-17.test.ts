@@ -1,4 +1,0 @@
-// needs: postgres, other-majors
-/** The same test on PostgreSQL 17. */
-process.env["QUORATE_POSTGRES_VERSION"] = "17";
-await import("./failover.test.ts");
