@@ -6,7 +6,7 @@
  * the sidecar, which says it in status.
  */
 // biome-ignore-all lint/suspicious/noTemplateCurlyInString: they are the shell's
-import type { BackupConfig } from "@quorate/config/backup-config.ts";
+import { type BackupConfig, leastLimitBytes } from "@quorate/config/backup-config.ts";
 import type { BackupPaths } from "./pgbackrest-conf.ts";
 import { processesFor } from "./processes.ts";
 import { defaultSegmentBytes } from "./wal-archive.ts";
@@ -26,16 +26,39 @@ const lateSeconds = 20;
 /** A push that takes longer doesn't hold up a stop. The next start, or the next leader, archives the segment. */
 const stopSeconds = 3;
 
+export const limitSegments = ({ archive }: BackupConfig): number =>
+  Math.floor((archive.limitBytes ?? leastLimitBytes) / defaultSegmentBytes);
+
+/**
+ * `has_room DIRECTORY` succeeds if more WAL than the limit may wait there. WAL must be dropped before PostgreSQL refuses
+ * writes, and only the next checkpoint frees its space, so this leaves a margin. What can't be measured counts as full.
+ */
+function roomLines({ archive }: BackupConfig): string[] {
+  if (archive.limitBytes !== undefined) {
+    return ["has_room() { false; }"];
+  }
+  return [
+    "has_room() {",
+    `  minimum=$(sed -n "s/^quorate_disk.min_free = '\\(.*\\)'/\\1/p" quorate.conf 2>/dev/null | tail -n 1)`,
+    "  case $minimum in *[0-9]) minimum=${minimum}MB ;; esac",
+    '  minimum=$(echo "$minimum" | tr -d "B " | tr k K | numfmt --from=iec 2>/dev/null) || return 1',
+    `  free=$(stat --file-system --format='%a * %S' -- "$1") || return 1`,
+    `  [ $(($free)) -gt $((2 * minimum + ${leastLimitBytes})) ]`,
+    "}",
+  ];
+}
+
 /**
  * Beyond the limit the queue is cut to half of it. Each drop ends the pushes under way, so a queue that stayed at the
  * limit would never shrink.
  */
-export function limitLines({ archive }: BackupConfig): string[] {
-  const maxSegments = Math.floor(archive.limitBytes / defaultSegmentBytes);
+export function limitLines(config: BackupConfig): string[] {
+  const maxSegments = limitSegments(config);
   return [
+    ...roomLines(config),
     "is_over_limit() {",
     '  set -- "${wal%/*}"/archive_status/*.ready',
-    `  [ $# -le ${maxSegments} ] || return 0`,
+    `  [ $# -le ${maxSegments} ] || has_room "\${wal%/*}" || return 0`,
     '  [ -e "$dropping" ] || return 1',
     `  [ $# -le ${Math.floor(maxSegments / 2)} ] || return 0`,
     '  rm -f "$dropping"',
@@ -46,7 +69,7 @@ export function limitLines({ archive }: BackupConfig): string[] {
     "  unlist",
     '  true > "$dropping"',
     `  printf '%s\\n' "$wal" > "$dropped"`,
-    `  echo "dropped WAL file '\${wal##*/}': more than archive.limitBytes (${archive.limitBytes}) waited for the repository" >&2`,
+    `  echo "dropped WAL file '\${wal##*/}': more than ${maxSegments} segments waited for the repository" >&2`,
     "  exit 0",
     "}",
   ];

@@ -17,7 +17,7 @@ export const backupErrors = defineErrors({
   },
   archive_lagging: {
     means:
-      "Archiving has fallen behind. If more WAL than backup.archive.limitBytes is waiting, some is dropped, which leaves a gap in point-in-time recovery.",
+      "Archiving has fallen behind. If the waiting WAL nearly fills the disk, or exceeds backup.archive.limitBytes, some is dropped, which leaves a gap in point-in-time recovery.",
     todo: '"quorate status" shows the failure. Fix it, and archiving continues by itself.',
   },
   backup_check_failed: {

@@ -8,9 +8,8 @@
  */
 // biome-ignore-all lint/suspicious/noTemplateCurlyInString: they are the shell's
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
-import { limitLines, shellQuote, unlistLines, viewLines } from "./archive-command.ts";
+import { limitLines, limitSegments, shellQuote, unlistLines, viewLines } from "./archive-command.ts";
 import type { BackupPaths } from "./pgbackrest-conf.ts";
-import { defaultSegmentBytes } from "./wal-archive.ts";
 
 /** One tick is 10 ms. So long the others are waited for, when one repository has the segment. */
 const graceTicks = 500;
@@ -29,10 +28,10 @@ function queueLines(maxSegments: number): string[] {
     "enqueue() {",
     "  queue=$1 note=$2",
     '  set -- "$queue"/*',
-    `  if [ $# -ge ${maxSegments} ]; then`,
+    `  if [ $# -ge ${maxSegments} ] && ! has_room "$queue"; then`,
     '    rm -f "$1"',
     `    printf '%s\\n' "$1" 2>/dev/null > "$note"`,
-    `    echo "dropped WAL file '$1': more than archive.limitBytes waited for one repository" >&2`,
+    `    echo "dropped WAL file '$1': more than ${maxSegments} segments waited for one repository" >&2`,
     "  fi",
     '  cp -- "$wal" "$queue/.new" && sync -- "$queue/.new" && mv -- "$queue/.new" "$queue/${wal##*/}" && sync -- "$queue" && return',
     '  rm -f "$queue/.new"',
@@ -46,7 +45,7 @@ export function sharedPushScript(
   config: BackupConfig,
   all: readonly [BackupPaths, ...BackupPaths[]],
 ): string {
-  const maxSegments = Math.floor(config.archive.limitBytes / defaultSegmentBytes);
+  const maxSegments = limitSegments(config);
   const each = (lines: (at: number, paths: BackupPaths) => string | string[]): string[] =>
     all.flatMap((paths, at) => lines(at, paths));
   return [

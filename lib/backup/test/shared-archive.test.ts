@@ -16,16 +16,20 @@ echo $$ > "$root/pid"
 cp "$file" "$root/taken/"
 `;
 
+/** It says that the disk has 30 GB free. */
+const statStandIn = `#!/bin/sh\necho '30 * ${2 ** 30}'\n`;
+
 type Choice = "first" | "second";
 const nameOf = (number: number): string => `0000000100000000000000${String(number).padStart(2, "0")}`;
 
-function node(t: Test) {
-  const dir = t.testdir({ pgbackrest: standIn, data: { pg_wal: { archive_status: {} } } });
+/** The usual limit is four segments. */
+function node(t: Test, archive: { limitBytes?: number } = { limitBytes: 64 * 2 ** 20 }) {
+  const dir = t.testdir({ pgbackrest: standIn, stat: statStandIn, data: { pg_wal: { archive_status: {} } } });
   chmodSync(path.join(dir, "pgbackrest"), 0o755);
-  // Four segments.
+  chmodSync(path.join(dir, "stat"), 0o755);
   const config = testBackupConfig({
     pgbackrest: path.join(dir, "pgbackrest"),
-    archive: { limitBytes: 64 * 2 ** 20 },
+    archive,
   });
   const pathsOf = (choice: Choice) => backupPaths(dir, config, "h", choice);
   const at = (choice: Choice, name: string): string => path.join(pathsOf(choice).root, name);
@@ -46,7 +50,8 @@ function node(t: Test) {
     state: (choice: Choice) => ({ taken: numbers(choice, "taken"), queue: numbers(choice, "queue") }),
     async archive(number: number): Promise<number> {
       writeFileSync(inData(nameOf(number)), `WAL ${number}`);
-      const options = { cwd: path.join(dir, "data"), okCodes: [0, 1, 49], timeoutMs: 120_000 };
+      const env = { PATH: `${dir}:${process.env["PATH"]}` };
+      const options = { cwd: path.join(dir, "data"), env, okCodes: [0, 1, 49], timeoutMs: 120_000 };
       const { code } = await run(pathsOf("first").pushScript, [`pg_wal/${nameOf(number)}`], options);
       writeFileSync(inData(nameOf(number)), "used again");
       return code;
@@ -125,4 +130,35 @@ test("a push that hangs is ended before Postgres gets its segment back", async (
   }
   t.equal(await archive(2), 0);
   t.same(state("second").taken, [1], "beyond the limit of pg_wal, WAL is dropped for both");
+});
+
+test("without a limit, WAL is dropped only when the disk is nearly full", async (t) => {
+  const { at, inData, state, archive } = node(t, {});
+  const keepFree = (size: string) =>
+    writeFileSync(inData("../quorate.conf"), `quorate_disk.min_free = '${size}'\n`);
+  const many = Array.from({ length: 300 }, (_, number) => String(number).padStart(24, "0"));
+  keepFree("1024MB");
+  writeFileSync(at("second", "fails"), "");
+  for (const name of many) {
+    writeFileSync(path.join(at("second", "queue"), name), "");
+  }
+  t.equal(await archive(1), 0);
+  t.equal(state("second").queue.length, 301, "the queue of one repository grows beyond 4 GB");
+  keepFree("20GB");
+  await archive(2);
+  t.same(state("first").taken, [1, 2], "a short backlog is archived, however full the disk is");
+  t.ok(existsSync(at("second", "push.dropped")), "but a long queue no longer grows");
+
+  for (const name of many) {
+    writeFileSync(inData(`archive_status/${name}.ready`), "");
+  }
+  writeFileSync(at("first", "fails"), "");
+  for (const size of ["1024MB", "500", "2 GB", "65536kB", "0"]) {
+    keepFree(size);
+    t.equal(await archive(3), 49, `WAL waits in pg_wal with a minimum of ${size}`);
+  }
+  t.notOk(existsSync(at("first", "push.dropped")));
+  keepFree("20GB");
+  t.equal(await archive(3), 0);
+  t.ok(existsSync(at("first", "push.dropped")), "it is dropped before writes are refused");
 });

@@ -102,6 +102,9 @@ const retentionSchema = z.strictObject({
   diff: z.number().int().min(1).max(9_999_999).optional(),
 });
 
+/** Without `archive.limitBytes`, this much WAL may wait for a repository however full the disk is. */
+export const leastLimitBytes: number = 4 * 1024 ** 3;
+
 const sectionSchema = z.strictObject({
   /** The program. */
   pgbackrest: pathSchema,
@@ -133,12 +136,12 @@ const sectionSchema = z.strictObject({
         .int()
         .min(1)
         .default(512 * 1024 ** 2),
-      /** From here on WAL is dropped instead of filling the leader's disk. */
+      /** From here on WAL is dropped. Default: beyond `leastLimitBytes`, and only if the leader's disk is nearly full. */
       limitBytes: z
         .number()
         .int()
         .min(64 * 1024 ** 2)
-        .default(4 * 1024 ** 3),
+        .optional(),
       /** Push several segments at once, in the background. Default: always to a bucket, otherwise when several wait. */
       async: z.boolean().optional(),
     })

@@ -13,7 +13,7 @@ import { defaultSegmentBytes, lsnOf, timelineOf } from "@quorate/backup/wal-arch
 import { type Logger, type PostgresOwner, sendSignal, writeDurable } from "@quorate/common";
 import { localQuery } from "@quorate/common/postgres/local-sql.ts";
 import { isInFuture } from "@quorate/common/wrong-clocks.ts";
-import type { BackupConfig } from "@quorate/config/backup-config.ts";
+import { type BackupConfig, leastLimitBytes } from "@quorate/config/backup-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { Alarms } from "./alarms.ts";
 import type { WalSource } from "./archive-copies.ts";
@@ -212,14 +212,15 @@ export class ArchiveManager {
       "archiver",
       state.waitingSegments > 0 && failure !== null ? { ...failure, code: archiveCode(failure) } : null,
     );
-    const lags = waitingBytes >= config.archive.alarmBytes || lateMs > lagAlarmMs;
+    const { alarmBytes, limitBytes } = config.archive;
+    const lags = waitingBytes >= alarmBytes || lateMs > lagAlarmMs;
     alarms.set(
       "lag",
       lags
         ? {
             code: "archive_lagging",
             message: `${state.waitingSegments} WAL segments wait to be archived, the oldest for ${Math.round(lateMs / 1000)} s`,
-            todo: `beyond ${config.archive.limitBytes} bytes WAL is dropped: fix the repository before that`,
+            todo: `${limitBytes === undefined ? "when the disk is nearly full," : `beyond ${limitBytes} bytes`} WAL is dropped: fix the repository before that`,
           }
         : null,
     );
@@ -354,7 +355,10 @@ export class ArchiveManager {
     }
     const { newest, oldestWhole, absent, bad } = found;
     this.#restorableFrom = oldestWhole === undefined ? null : new Date(oldestWhole.stoppedAtMs).toISOString();
-    const room = roomForRepair(config.archive.limitBytes, this.#state?.waitingSegments ?? 0);
+    const room = roomForRepair(
+      config.archive.limitBytes ?? leastLimitBytes,
+      this.#state?.waitingSegments ?? 0,
+    );
     // pgBackRest wouldn't take a segment again that it has already, however bad its copy is.
     const pushable = absent.filter(
       (name) => !bad.has(name) && !queued.has(name) && this.#damage.stateOf(name) === undefined,
