@@ -69,7 +69,12 @@ function inFile(file: string, directory: string | undefined): BackupPart {
       ...(hasOwnKey(section) && { cipherKeyFile: null }),
     }),
   );
-  return { backup: { ...backup, ...(hasOwnKey(section) && encrypted) }, secrets };
+  // A default in place of a retention that the file doesn't name would hide the one that a restored cluster inherits.
+  const { retention: _, ...others } = backup ?? {};
+  return {
+    backup: { ...(section.retention ? backup : others), ...(hasOwnKey(section) && encrypted) },
+    secrets,
+  };
 }
 
 /** `directory`: the repository if a file names none. */

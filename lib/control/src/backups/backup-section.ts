@@ -17,6 +17,15 @@ export function localBackup(pgbackrest: string): BackupConfigInput {
   };
 }
 
+/** What a copy's backups take over from those of its original. */
+export type InheritedBackup = Pick<BackupConfigInput, "pgbackrest" | "retention">;
+
+/** A local copy has a repository of its own, and keeps backups as long as its original does. */
+export const backupOfCopy = ({ pgbackrest, retention }: InheritedBackup): BackupConfigInput => ({
+  ...localBackup(pgbackrest),
+  ...(retention && { retention }),
+});
+
 /** `file`: the parts of the section that are not as usual; its paths are absolute. Undefined: all as usual. */
 export function backupSection(file: string | undefined, pgbackrest: string): BackupConfigInput {
   const usual = localBackup(pgbackrest);

@@ -39,8 +39,8 @@ function fromLeader(original: LocalShard): Copy {
     const dir = await checkInto(request, [plan]);
     const leader = (await leadingIn(original)) ?? (await leaderNode(original));
     const from = loadNodeConfig(paths.sidecarConfig(original.dir, leader.id));
-    const pgbackrest = request.isTemporary === true ? undefined : from.backup?.pgbackrest;
-    const like = { settings: from.postgres.settings, pgbackrest };
+    const backup = request.isTemporary === true ? undefined : from.backup;
+    const like = { settings: from.postgres.settings, backup };
     return makeLocalCopy(dir, plan, like, { kind: "leader", from });
   };
 }

@@ -12,7 +12,7 @@ import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { ShardCut } from "@quorate/config/restore-points.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { withOrigin } from "../../backups/backup-origin.ts";
-import { localBackup } from "../../backups/backup-section.ts";
+import { backupOfCopy, type InheritedBackup } from "../../backups/backup-section.ts";
 import type { BackupSource } from "../../backups/backup-source.ts";
 import { onlyFromArchive } from "../../backups/newest-commits.ts";
 import { fillFirstNode, type Origin } from "../../backups/origin.ts";
@@ -35,7 +35,7 @@ import {
   tellMachines,
 } from "../../shards/restore.ts";
 import { backupsInSecret, originOfShard, readShardsSecret, type ShardsSecret } from "../../shards/secret.ts";
-import { pgbackrestProgram, postgresPrograms, programsForBackup } from "../../upgrades/installation.ts";
+import { postgresPrograms, programsForBackup } from "../../upgrades/installation.ts";
 import { backupConfigOf, withBackupSource } from "./backups.ts";
 import { openCluster, paths, shardsOf, writeJson } from "./files.ts";
 import { basePortOf, planCluster, sidecarConfigFor } from "./plan.ts";
@@ -48,7 +48,6 @@ type Original = {
   /** Each new shard is like this. */
   readonly model: ClusterFile;
   readonly settings: Settings;
-  readonly pgbackrest: string;
   readonly withSource: (shard: string, work: (source: BackupSource) => Promise<void>) => Promise<void>;
 };
 
@@ -59,13 +58,15 @@ function sizeOf(model: ClusterFile, names: readonly string[]): ShardsOptions {
 }
 
 async function restoreAll(original: Original, point: Goal, request: RestoreRequest) {
-  const { model, settings, pgbackrest } = original;
+  const { model, settings } = original;
   const names = Object.keys(point.backups);
   const size = sizeOf(model, names);
   const [home = ""] = names;
   // The point may be from before a major upgrade.
   let { binDir } = model;
-  await original.withSource(home, async ({ pgbackrest }) => {
+  let inherited: InheritedBackup | undefined;
+  await original.withSource(home, async ({ pgbackrest, config }) => {
+    inherited = config.backup;
     const { plan } = await lookForRestore(pgbackrest, targetAt(point, home), point.backups[home]);
     binDir = await programsForBackup(binDir, plan.backup.major);
   });
@@ -74,7 +75,7 @@ async function restoreAll(original: Original, point: Goal, request: RestoreReque
   const nowMs = Date.now();
   const identifiers = new Map(names.map((name, at) => [name, String(newSystemIdentifier(nowMs, at))]));
   await fillDirectory(dir, async () => {
-    const backup = request.isTemporary === true ? undefined : localBackup(pgbackrest);
+    const backup = request.isTemporary === true ? undefined : inherited && backupOfCopy(inherited);
     const copies = shardsOf(writeShards({ ...size, dir, settings }, binDir, backup));
     for (const [at, copy] of copies.entries()) {
       betweenSteps();
@@ -121,14 +122,10 @@ export async function restoreShards(home: LocalShard, word: string | undefined, 
     await checkInto(request, planShards(sizeOf(model, home.file.shards ?? []), model.binDir));
     point = await pointOfPresent(home);
   }
-  const { postgres, backup } = backupConfigOf(home);
+  const { postgres } = backupConfigOf(home);
   const withSource: Original["withSource"] = (shard, work) =>
     withBackupSource(openCluster(dirOf(home, shard)), work);
-  return restoreAll(
-    { model, settings: postgres.settings, pgbackrest: backup.pgbackrest, withSource },
-    point,
-    request,
-  );
+  return restoreAll({ model, settings: postgres.settings, withSource }, point, request);
 }
 
 /** pgBackRest wants to know a node, even to read a repository. */
@@ -248,9 +245,5 @@ export async function restoreFromSecret(
   const model = await planLike(secret, secret.cluster, request);
   const withSource: Original["withSource"] = (shard, work) =>
     withOrigin(originOfShard(secret, shard, point), config, work);
-  return restoreAll(
-    { model, settings: {}, pgbackrest: await pgbackrestProgram(), withSource },
-    point,
-    request,
-  );
+  return restoreAll({ model, settings: {}, withSource }, point, request);
 }

@@ -8,7 +8,7 @@ import { emptyRecord, type RecordedBackup } from "@quorate/config/cluster-record
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { localBackup } from "../../backups/backup-section.ts";
+import { backupOfCopy, type InheritedBackup } from "../../backups/backup-section.ts";
 import type { BackupSource } from "../../backups/backup-source.ts";
 import { afterArchiveRepair } from "../../backups/newest-commits.ts";
 import { type Filled, fillFirstNode, type Origin } from "../../backups/origin.ts";
@@ -158,8 +158,8 @@ export type RestoredCluster = {
   readonly backup: string;
 };
 
-/** What a copy takes over from its original's nodes. Without `pgbackrest` it makes no backups. */
-export type Like = { readonly settings: Settings; readonly pgbackrest: string | undefined };
+/** What a copy takes over from its original's nodes. Without `backup` it makes no backups. */
+export type Like = { readonly settings: Settings; readonly backup: InheritedBackup | undefined };
 
 /** A new local cluster whose first node has the data of `origin`. `recorded`: more settings for its record. */
 export function makeLocalCopy(
@@ -170,12 +170,7 @@ export function makeLocalCopy(
   recorded: Settings = {},
 ): Promise<Filled["identity"]> {
   return fillDirectory(dir, async () => {
-    writeCluster(
-      dir,
-      plan,
-      like.settings,
-      like.pgbackrest === undefined ? undefined : localBackup(like.pgbackrest),
-    );
+    writeCluster(dir, plan, like.settings, like.backup && backupOfCopy(like.backup));
     openDirToPostgres(dir);
     betweenSteps();
     const into = loadSidecarConfig(paths.sidecarConfig(dir, plan.nodes[0]?.id ?? "n1"));
@@ -204,7 +199,7 @@ export async function restoreInto(
   const identity = await makeLocalCopy(
     dir,
     plan,
-    { settings: postgres.settings, pgbackrest: request.isTemporary === true ? undefined : backup.pgbackrest },
+    { settings: postgres.settings, backup: request.isTemporary === true ? undefined : backup },
     { kind: "backup", source, found, check, isBranch, say: note },
     // Who restores one shard has asked for its rows.
     shard === undefined ? {} : { "quorate_sharding.one_shard": "on" },

@@ -131,9 +131,11 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   const place = { host: machine.address, ports: portsFrom(machine.port), machine: machineOf(newSecret()) };
   const node = recordedNodeSchema.parse({ id, zone, region, ...place });
   const secrets = { ...(await newSecrets(cluster)), ...shared.secrets };
+  const retention = origin?.backup?.["retention"];
   return {
     shared: {
       ...shared,
+      ...(shared.backup && retention !== undefined && { backup: { retention, ...shared.backup } }),
       cluster,
       major: majorOf(request),
       resourceManagerId: origin === undefined ? shared.resourceManagerId : origin.resourceManagerId,
