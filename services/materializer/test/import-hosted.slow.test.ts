@@ -4,7 +4,7 @@ import type { ImportSpec } from "@quorate/config/import-spec.ts";
 import tap, { test } from "tap";
 import { checkImport } from "../src/import/check.ts";
 import { longTest, rowsOf, startImports } from "./lib/imports.ts";
-import { specFor } from "./lib/shop.ts";
+import { sessionOf, specFor } from "./lib/shop.ts";
 import { ownServer } from "./lib/workbench.ts";
 
 const { old, leader, importing } = await startImports(tap, { max_slot_wal_keep_size: "-1" });
@@ -50,7 +50,20 @@ test("the check says what to leave out, and what needs it", async (t) => {
   });
   await old.sql("revoke execute on function pg_export_snapshot from public", "checked");
   t.match(await found({}), { functions: /GRANT EXECUTE ON FUNCTION pg_export_snapshot\(\) TO "importer"/ });
-  t.match(await found({}, "warns"), { catalog_rights: /pg_export_snapshot/ });
+  t.match(await found({}), { catalog_rights: /pg_export_snapshot/ });
+  await leader.sql("create database checked");
+  const here = await sessionOf(await ownServer(leader, "checked").address());
+  await here.query("revoke execute on function pg_export_snapshot from public").finally(() => here.end());
+  t.notOk((await found({}))["catalog_rights"], "the right is revoked here, too");
+  const label = (table: string) =>
+    old.sql(
+      `insert into pg_seclabel values ('${table}'::regclass, 'pg_class'::regclass, 1, 'anon', 'MASKED')`,
+      "checked",
+    );
+  await label("auth.users");
+  t.notOk((await found({}))["security_labels"], "its table is left out");
+  await label("t");
+  t.match(await found({}), { security_labels: /anon/ });
 });
 
 test("a pattern doesn't take a sequence from a table that is imported", async (t) => {

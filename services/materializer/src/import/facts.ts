@@ -86,7 +86,11 @@ const listSql = {
   lonePartitions: lonePartitionsSql,
   dependants: dependantsSql,
   danglingKeys: danglingKeysSql,
-  securityLabels: "select distinct provider from pg_seclabel",
+  securityLabels: `select distinct provider from pg_seclabel l, pg_identify_object(classoid, objoid, 0) o
+    where case when classoid = 'pg_class'::regclass then objoid in (select oid from ${relations} c)
+      when classoid = 'pg_namespace'::regclass then ${isUserSchema("objoid")}
+      else o.schema is null or ${isUserSchema("to_regnamespace(o.schema)")} end
+    and not exists (select from pg_depend where (classid, objid, deptype) = (l.classoid, l.objoid, 'e'))`,
   catalogRights: `select p.oid::regprocedure::text from pg_proc p
       left join pg_init_privs on (classoid, objoid, objsubid) = (p.tableoid, p.oid, 0)
       where pronamespace = 'pg_catalog'::regnamespace and not proacl @> coalesce(initprivs, acldefault('f', proowner))
@@ -215,6 +219,7 @@ export type OurFacts = {
   readonly target: {
     readonly objects: readonly string[];
     readonly isShard: boolean;
+    readonly catalogRights: readonly string[];
     readonly locale: Locale;
   } | null;
 };
@@ -340,6 +345,7 @@ export async function readOurFacts(
   const readTarget = async (inTarget: pg.Client) => ({
     objects: await column(inTarget, objectsSql),
     isShard: (await column(inTarget, isShardedSql)).length > 0,
+    catalogRights: await readList(inTarget, "catalogRights"),
     locale: await readLocale(inTarget),
   });
   const exists = await hasDatabase(session, target.name);

@@ -167,7 +167,7 @@ function ofRights(old: OldFacts, { source, oneWay }: ImportSpec): Maybe[] {
   ];
 }
 
-function ofContents({ lists, unmatched }: OldFacts): Maybe[] {
+function ofContents({ lists, unmatched }: OldFacts, { target }: OurFacts): Maybe[] {
   return [
     about(blocks, "unmatched", unmatched, "The old server has nothing of these names", [
       "Write names as the catalog has them, without double quotes.",
@@ -184,16 +184,22 @@ function ofContents({ lists, unmatched }: OldFacts): Maybe[] {
       "These foreign keys are left out with the tables that they refer to",
     ),
     about(
-      warns,
+      blocks,
       "security_labels",
       lists.securityLabels,
-      "Security labels aren't imported. They are used by",
+      "Security labels aren't imported, so what they protect would arrive unprotected. They are used by",
+      [
+        "Leave out the labelled objects, or remove the labels with SECURITY LABEL … IS NULL and set them again here.",
+      ],
     ),
     about(
-      warns,
+      blocks,
       "catalog_rights",
-      lists.catalogRights,
-      "Rights on pg_catalog aren't imported. Revoke them here again on",
+      lists.catalogRights.filter((name) => !target?.catalogRights.includes(name)),
+      "Rights on pg_catalog aren't imported, so roles would get back what was revoked on",
+      [
+        "Create the empty database here first, and revoke the same rights in it. Or grant them again on the old server.",
+      ],
     ),
     about(
       blocks,
@@ -478,7 +484,7 @@ export function judge(old: OldFacts, ours: OurFacts, spec: ImportSpec): Finding[
   const ofOld = [
     ...ofServer(old),
     ...ofRights(old, spec),
-    ...ofContents(old),
+    ...ofContents(old, ours),
     ...(spec.inFleet ? ofFleet(old.lists) : []),
   ];
   const isUpgrade = spec.upgradeOf !== undefined;

@@ -3,7 +3,7 @@ import type { Finding } from "@quorate/config/import-spec.ts";
 
 /** The upgrade itself looks for these, also before a switch. */
 const leftOut =
-  /^(superuser|catalog_rights|extension_tables|event_triggers|large_objects|subscriptions|publications(_of_all)?|max_replication_slots|max_wal_senders)$/;
+  /^(superuser|catalog_rights|security_labels|extension_tables|event_triggers|large_objects|subscriptions|publications(_of_all)?|max_replication_slots|max_wal_senders)$/;
 
 export function forUpgrade(finding: Finding): Finding[] {
   const { topic } = finding;
