@@ -14,6 +14,7 @@ import {
   writeDurable,
 } from "@quorate/common";
 import { searchLog } from "@quorate/common/log-search.ts";
+import { whyNotOpened } from "@quorate/common/postgres/newer-minor.ts";
 import { generationOf } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { runningJob } from "@quorate/config/jobs.ts";
@@ -247,7 +248,7 @@ function revokeLogins(recordStore: RecordStore, revocation: RequestOf<"revokeLog
   });
 }
 
-async function usePostgres(file: string, request: RequestOf<"usePostgres">): Promise<string> {
+export async function usePostgres(file: string, request: RequestOf<"usePostgres">): Promise<string> {
   const config = loadSidecarConfig(file);
   const { binDir = await programsOfRelease(config), dryRun } = request;
   const bad = (why: string): Error =>
@@ -265,6 +266,14 @@ async function usePostgres(file: string, request: RequestOf<"usePostgres">): Pro
     throw bad(
       `it is PostgreSQL ${version}, but the data is of ${has}, and an upgrade works only within a major version`,
     );
+  }
+  // If the present programs are gone, the node needs others in any case.
+  const harm = whyNotOpened(
+    await askProgram(config, "postgres", ["--version"]).catch(() => version),
+    version,
+  );
+  if (harm !== undefined) {
+    throw bad(harm);
   }
   if (!existsSync(path.join(await askProgram(next, "pg_config", ["--pkglibdir"]), "quorate.so"))) {
     throw bad("it lacks the extension");
