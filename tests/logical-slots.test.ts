@@ -1,6 +1,6 @@
 // needs: postgres
 /**
- * A program that streams logical changes (failover slot) goes on at every next leader: nothing is missing, and what comes
+ * A program that streams logical changes goes on at every next leader: nothing is missing, and what comes
  * again is the end of what it had already got. Also when an ex-leader comes back with the slot that it made itself.
  */
 import { poll } from "@quorate/common";
@@ -99,7 +99,7 @@ async function untilCopied(cluster: TestCluster, consumer: Consumer, leader: str
   );
 }
 
-t.test("a logical slot with failover outlives a kill and a switchover", async (t) => {
+t.test("a logical slot outlives a kill and a switchover", async (t) => {
   const cluster = await TestCluster.start(t, { asMachines: false, nodes: 3 });
   const first = await cluster.leader();
   await withClient(cluster.url(first), (client) => client.query("create table changes (a int)"));
@@ -107,7 +107,7 @@ t.test("a logical slot with failover outlives a kill and a switchover", async (t
     client.query(`create publication ${slot} for table changes`),
   );
   await withClient(cluster.superuser(first), (client) =>
-    client.query(`select pg_create_logical_replication_slot('${slot}', 'pgoutput', failover => true)`),
+    client.query(`select pg_create_logical_replication_slot('${slot}', 'pgoutput')`),
   );
   const consumer = new Consumer(cluster);
   const goesOn = async (leader: string): Promise<void> => {
@@ -178,24 +178,33 @@ t.test("a follower without a copy of the slot is passed over", async (t) => {
 
   await cluster.waitUntilWhole();
   await sql(next, `select pg_drop_replication_slot('${slot}')`);
-  await sql(next, "select pg_create_logical_replication_slot('plain', 'pgoutput')");
+  await sql(lacking, "alter system reset sync_replication_slots");
+  await sql(lacking, "select pg_reload_conf()");
   await sql(next, "select pg_create_physical_replication_slot('archiver', true)");
-  const named = /no physical slot archiver.*plain is no failover slot/s;
+  const named = /no physical slot archiver/;
   t.has(JSON.parse(await switchover("--to", lacking, "--dry-run", "--json")), {
-    lostSlots: [
-      { name: "archiver", why: "physical" },
-      { name: "plain", why: "no_failover" },
-    ],
+    lostSlots: [{ name: "archiver", why: "physical" }],
   });
   t.match(await done(t, cluster, "cluster", "restart", "--dry-run"), named);
+  await until("the copier to start", async () => (await sql(lacking, copier)).length === 1);
+  await sql(next, `select pg_create_logical_replication_slot('${slot}', 'test_decoding')`);
+  await sql(next, "create table unread as select 1 as a");
   t.match(await switchover("--to", lacking), named, "a switchover names the slots that it loses");
   t.equal(await cluster.leader(), lacking, "and goes on");
-  const leftOver = new RegExp(`^plain +${next} +logical, in app +idle .* only on this node`, "m");
+  t.match(
+    await sql(
+      lacking,
+      `select data from pg_logical_slot_peek_changes('${slot}', null, null) where data ~ 'unread'`,
+    ),
+    [{ data: "table public.unread: INSERT: a[integer]:1" }],
+    "a slot that was made a moment before has come along",
+  );
+  const leftOver = new RegExp(`^archiver +${next} +physical +idle .* only on this node`, "m");
   const status = (...args: string[]) => quorate("status", ...args, "--dir", cluster.dir);
   await until("status to show the slot that stayed", async () => leftOver.test((await status()).stdout));
   const { nodes } = JSON.parse((await status("--json")).stdout) as { nodes: { id: string }[] };
   t.has(
     nodes.find(({ id }) => id === next),
-    { slots: [{ name: "archiver" }, { name: "plain", failover: false, active: false }] },
+    { slots: [{ name: "archiver", active: false }] },
   );
 });

@@ -27,6 +27,7 @@
 
 #include "backup/backup.h"
 #include "clients/clients.h"
+#include "clients/logical.h"
 #include "clients/receipts.h"
 #include "logins/logins.h"
 #include "quorum/quorum.h"
@@ -236,6 +237,7 @@ _PG_init(void)
 	quorate_install_lost_peers();
 	quorate_install_lock_log();
 	quorate_install_consumers();
+	quorate_install_slot_copies();
 	quorate_install_revoked();
 	quorate_install_outcome();
 	quorate_install_disk_room();

@@ -36,6 +36,7 @@ test("idle logical slots of a former leader", async (t) => {
   await copySlots(n1, n2);
   await n2.untilValue(isCopy("cdc"), "true");
   await n2.untilValue(isCopy("ahead"), "true");
+  await n2.untilValue(isCopy("plain"), "true");
   await n2.configure("primary_conninfo = ''");
   await n2.sql("select pg_reload_conf()");
   await n2.untilValue("select count(*) from pg_stat_activity where backend_type = 'slotsync worker'", "0");
@@ -49,12 +50,13 @@ test("idle logical slots of a former leader", async (t) => {
   await n1.untilValue("select count(*) from t", "2");
 
   await t.test("become copies, although nobody reads them", async (t) => {
+    await n2.sql("select pg_drop_replication_slot('plain')");
     // Its name is taken on n1. That must not stop the copying of the others.
-    await n2.sql("select pg_create_logical_replication_slot('plain', 'test_decoding', failover => true)");
+    await n2.sql("select pg_create_logical_replication_slot('plain', 'pgoutput', failover => true)");
     await copySlots(n2, n1);
     await n1.untilValue(isCopy("cdc"), "true");
     await n1.untilValue(isCopy("ahead"), "true");
-    t.equal(await n1.value(isCopy("plain")), "false", "one without failover stays as it is");
+    t.equal(await n1.value(isCopy("plain")), "false", "one with another plugin stays as it is");
     await n2.sql("insert into t values (3)");
     const to = await n2.value("select end_lsn from pg_replication_slot_advance('cdc', pg_current_wal_lsn())");
     await n1.untilValue(

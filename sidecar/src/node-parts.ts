@@ -225,7 +225,7 @@ async function loadCore(
   const departure: Departure = new Departure(() => node, removalWatch);
   const settings = new SettingsOnTrial(() => recordStore.record);
   const bundles: NodeBundles = new NodeBundles({ config, settings, recordStore, node: () => node });
-  const held = new HeldSlots({ config, paths, status, logger });
+  const held = new HeldSlots({ config, paths, status, peers: () => recordStore.peers, logger });
   const backup = prepareBackups(config, { paths, owner, logger });
   const node: SidecarNode = await SidecarNode.load({
     config,

@@ -8,7 +8,6 @@ import {
   changeProblem,
   describeSlotLoss,
   harmlessWalBytes,
-  lostSlots,
   type NodeId,
   noLsn,
   strainOf,
@@ -17,6 +16,7 @@ import {
 import type { NodeStatus } from "@quorate/proto";
 import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { askLeader, changeAsPlanned } from "@quorate/proto/coordination/hand-over.ts";
+import { awaitCopies, listSlots } from "@quorate/proto/coordination/slot-list.ts";
 import { waitingSegmentsIn } from "./backup/archive-watch.ts";
 import { openSession } from "./cluster/cohort-changes.ts";
 import { meetsRule } from "./roles.ts";
@@ -30,6 +30,8 @@ const handOverMs = 6_000;
  * meanwhile.
  */
 const checkpointMs = 1_500;
+/** For the copy of a slot that was made a moment ago. */
+const copiesMs = 2_000;
 const options = { quiesceTimeoutMs: 1_000, catchUpTimeoutMs: 1_000 };
 /** The followers' streams also end when the last checkpoint has got its quorum. Then Postgres ends within this time. */
 const lastStepsMs = 500;
@@ -82,7 +84,10 @@ async function handOver(session: CohortSession, node: SidecarNode, own: NodeStat
   if (((await askLeader(own, false, checkpointMs / 3))?.sinceCheckpointBytes ?? 0) > harmlessWalBytes) {
     await askLeader(own, true, checkpointMs);
   }
-  const losses = lostSlots(own.allSlots ?? [], session.status(to) ?? {});
+  const server = { socketDirectory: nodePaths(node.config.dir).run, port: node.config.ports.postgres };
+  const listed = listSlots(server, hearMs).catch(() => undefined);
+  const slots = (await Promise.race([listed, sleep(hearMs / 2)])) ?? own.allSlots ?? [];
+  const losses = await awaitCopies(session, slots, to, copiesMs);
   for (const loss of losses) {
     node.logger.warn({ slot: loss.name }, describeSlotLoss(loss, to));
   }

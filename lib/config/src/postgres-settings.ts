@@ -22,7 +22,7 @@ export const defaultSettings: Settings = {
   wal_receiver_timeout: "5s",
   wal_retrieve_retry_interval: "100ms",
   wal_receiver_status_interval: "1s",
-  // Logical slots made with failover = true are copied to the followers (slots/slot-keeper.ts), which asks for feedback.
+  // Logical slots are copied to the followers (slots/slot-sync.ts), which asks for feedback.
   sync_replication_slots: true,
   hot_standby_feedback: true,
   // Each turn of VACUUM's ring of buffers waits for the quorum and syncs pg_control. At most an eighth of all is taken.

@@ -6,7 +6,7 @@ export type SlotReport = {
   readonly kind: "logical" | "physical";
   /** Empty for a physical one. */
   readonly database: string;
-  /** Its owner wants to find it on the next leader, too. */
+  /** PostgreSQL's option. A logical slot is copied without it, too. */
   readonly failover: boolean;
   /** On a follower: PostgreSQL's copy of the leader's. */
   readonly copy: boolean;
@@ -26,37 +26,31 @@ export type SlotReport = {
 export type SlotLoss = {
   readonly name: string;
   /** Only `not_copied` may pass by itself. */
-  readonly why: "not_copied" | "no_failover" | "physical";
+  readonly why: "not_copied" | "physical";
 };
 
 /** Each is absent if it isn't known. */
 export type NodeSlots = {
-  /** The failover slots that it could serve as the leader. */
+  /** The logical slots that it could serve as the leader. */
   readonly slots?: readonly string[] | undefined;
   readonly allSlots?: readonly SlotReport[] | undefined;
 };
 
-export type SlotOfLeader = Pick<SlotReport, "name" | "kind" | "failover" | "temporary" | "invalid">;
+export type SlotOfLeader = Pick<SlotReport, "name" | "kind" | "temporary" | "invalid">;
 
-/** Until its sidecar has listed all slots, a status names only the failover slots. */
+/** Until its sidecar has listed all slots, a status names only the logical ones. */
 export function slotsInStatus({ slots = [], allSlots }: NodeSlots): readonly SlotOfLeader[] {
-  return (
-    allSlots ??
-    slots.map((name) => ({ name, kind: "logical", failover: true, temporary: false, invalid: "" }))
-  );
+  return allSlots ?? slots.map((name) => ({ name, kind: "logical", temporary: false, invalid: "" }));
 }
 
 export const isOfWorkflow = (name: string): boolean => /^quorate_[0-9a-f]{12}_\d+_\d+$/.test(name);
 
-function whyLost({ name, kind, failover }: SlotOfLeader, heir: NodeSlots): SlotLoss["why"] | undefined {
+function whyLost({ name, kind }: SlotOfLeader, heir: NodeSlots): SlotLoss["why"] | undefined {
   if (kind === "physical") {
     const isThere = heir.allSlots?.some(
       (each) => each.name === name && each.kind === kind && !each.temporary && each.invalid === "",
     );
     return isThere === true ? undefined : "physical";
-  }
-  if (!failover) {
-    return "no_failover";
   }
   return heir.slots?.includes(name) === true ? undefined : "not_copied";
 }
@@ -76,8 +70,6 @@ export function describeSlotLoss({ name, why }: SlotLoss, to: NodeId): string {
   switch (why) {
     case "not_copied":
       return `${to} has no copy of the logical slot ${name}. ${lost}. A copy is made when its consumer reads on`;
-    case "no_failover":
-      return `the logical slot ${name} is no failover slot. ${lost}. Make it with failover = true, or drop it`;
     case "physical":
       return `${to} has no physical slot ${name}. ${lost}. Make one of that name there, or drop it`;
     default:

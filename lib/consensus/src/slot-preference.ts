@@ -1,5 +1,5 @@
 /**
- * A failover slot is lost if the next leader has no copy of it. So among nodes that could all lead, one with more slots
+ * A logical slot is lost if the next leader has no copy of it. So among nodes that could all lead, one with more slots
  * is preferred, as long as that costs little time. One without bad pages comes before that. Safety never depends on it.
  */
 
@@ -8,7 +8,7 @@ import { hasBadPages, type Pages } from "./node-status.ts";
 import type { Lsn, Term } from "./types.ts";
 
 export type SlotHolder = Checked & {
-  /** The failover slots that it could serve as the leader. Absent: not known. */
+  /** The logical slots that it could serve as the leader. Absent: not known. */
   readonly slots?: readonly string[] | undefined;
   readonly appliedLsn?: Lsn | null | undefined;
   readonly diskFull?: boolean | undefined;

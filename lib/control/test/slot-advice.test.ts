@@ -58,9 +58,10 @@ t.test("a leader change loses the usable slots that the next leader lacks", asyn
     slot({ name: "broken", invalid: "wal_removed" }),
   ];
   const ofLeader = slotsInStatus({ slots: ["cdc"], allSlots });
-  const plain = { name: "plain", why: "no_failover" };
+  const plain = { name: "plain", why: "not_copied" };
   const uncopied = { name: "cdc", why: "not_copied" };
   t.same(lostSlots(ofLeader, {}), [uncopied, { name: "archiver", why: "physical" }, plain]);
   t.same(lostSlots(ofLeader, { slots: ["cdc"], allSlots: [archiver] }), [plain]);
+  t.same(lostSlots(ofLeader, { slots: ["cdc", "plain"], allSlots: [archiver] }), []);
   t.same(lostSlots(slotsInStatus({ slots: ["cdc"] }), { slots: [] }), [uncopied], "a leader of release 0.1");
 });

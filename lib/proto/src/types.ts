@@ -294,7 +294,7 @@ export type NodeStatus = {
   /** For how long a small write to the node's disk has been waiting; 0: none is. */
   readonly diskStuckMs: number;
   readonly delays?: Delays;
-  /** The failover slots that it could serve as the leader; absent: not known. */
+  /** The logical slots that it could serve as the leader; absent: not known. */
   readonly slots?: readonly string[];
   /** Its replication slots; absent: not known. */
   readonly allSlots?: readonly SlotReport[];

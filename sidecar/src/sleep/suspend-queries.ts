@@ -20,8 +20,6 @@ select array(select format('%s has a session in database %s (pid %s, %s)', usena
    from pg_stat_database where datname <> 'postgres') as counters`;
 
 const wholeServerSql = `select format('the subscription %I would stand still', subname) as what from pg_subscription where subenabled
-union all select format('the slot %I is no failover slot, and another node may lead next', slot_name)
-  from pg_replication_slots where slot_type = 'logical' and not failover
 union all select 'the jobs of pg_cron would not run' where current_setting('shared_preload_libraries') ~ 'pg_cron'`;
 
 /** This goes by the size, because reading the rows would run their owner's policies. */

@@ -10,21 +10,20 @@ import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { SlotReport } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
-import { copierSlot, listSlots } from "@quorate/proto/coordination/slot-list.ts";
+import { copierSlot, listSlots, wakeCopier } from "@quorate/proto/coordination/slot-list.ts";
 import type { Part } from "../part.ts";
 
 type HeldSlotsOptions = {
   readonly config: SidecarConfig;
   readonly paths: NodePaths;
   readonly status: () => NodeStatus;
+  /** The addresses of the other sidecars. */
+  readonly peers: () => readonly string[];
   readonly logger: Logger;
 };
 
 const listMs = 1_000;
-/**
- * Postgres is asked at this interval about what the directories don't show: a slot that falls behind or is invalid,
- * or whose owner has set `failover`.
- */
+/** Postgres is asked at this interval about what the directories don't show: a slot that falls behind or is invalid. */
 const askMs = 10_000;
 const timeoutMs = 5_000;
 
@@ -42,7 +41,7 @@ export class HeldSlots implements Part {
     this.#ticker = new Ticker(listMs, () => this.#poll().catch(failed));
   }
 
-  /** Returns the failover slots that this node could serve as the leader, or undefined if they aren't known. */
+  /** Returns the logical slots that this node could serve as the leader, or undefined if they aren't known. */
   get names(): readonly string[] | undefined {
     return this.#known?.names;
   }
@@ -68,6 +67,15 @@ export class HeldSlots implements Part {
     void this.#ticker.stop();
   }
 
+  /** A leader tells its followers when a slot has come or gone, so that their copies follow at once. */
+  #note(all: readonly SlotReport[], names: readonly string[]): void {
+    const [changed] = new Set(names).symmetricDifference(new Set(this.names));
+    this.#known = { all, names };
+    if (changed !== undefined && this.#options.status().state === "leader") {
+      void Promise.all(this.#options.peers().map((peer) => wakeCopier(peer, changed)));
+    }
+  }
+
   async #poll(): Promise<void> {
     const { config, paths, status } = this.#options;
     const { postgres, consistent, state, term, pid } = status();
@@ -84,7 +92,7 @@ export class HeldSlots implements Part {
       (name) => name !== copierSlot,
     );
     if (directories.length === 0) {
-      this.#known = { all: [], names: [] };
+      this.#note([], []);
       this.#asked = undefined;
       return;
     }
@@ -93,12 +101,16 @@ export class HeldSlots implements Part {
       return;
     }
     const all = await listSlots({ socketDirectory: paths.run, port: config.ports.postgres }, timeoutMs);
-    // A follower's own slots are from an earlier term, until the copier takes them over.
-    const isLeftOver = ({ failover, copy }: SlotReport): boolean => failover && !copy && state === "follower";
+    // A follower's own slots were made on it, or are from an earlier term, until the copier takes them over.
+    const isLeftOver = ({ kind, copy }: SlotReport): boolean =>
+      kind === "logical" && !copy && state === "follower";
     const usable = all.filter(
-      (slot) => slot.failover && !slot.temporary && slot.invalid === "" && !isLeftOver(slot),
+      (slot) => slot.kind === "logical" && !slot.temporary && slot.invalid === "" && !isLeftOver(slot),
     );
-    this.#known = { all, names: usable.map(({ name }) => name) };
+    this.#note(
+      all,
+      usable.map(({ name }) => name),
+    );
     // A new slot has its directory before the view shows it.
     const isChanging =
       all.length !== directories.length || all.some(({ copy, temporary }) => copy && temporary);

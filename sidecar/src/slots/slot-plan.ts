@@ -1,4 +1,4 @@
-/** What a node has to do so that PostgreSQL copies the leader's failover slots to it. Pure. */
+/** What a node has to do so that PostgreSQL copies the leader's logical slots to it. Pure. */
 import { isOfWorkflow } from "@quorate/consensus";
 import { copierSlot } from "@quorate/proto/coordination/slot-list.ts";
 

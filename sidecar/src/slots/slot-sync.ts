@@ -1,5 +1,5 @@
 /**
- * Keeps a node ready for failover slots (docs/operating.md, "Logical slots"): tells Postgres where the leader is whose
+ * Keeps a node ready to copy logical slots (docs/operating.md, "Logical slots"): tells Postgres where the leader is whose
  * slots it shall copy, keeps the slot that the copier asks for, and drops slots that workflows have left behind.
  */
 
@@ -81,18 +81,15 @@ export class SlotSync implements Part {
     this.#ticker.runIn(settleMs);
   }
 
-  /** PostgreSQL's copier sleeps for up to 30 s while no slot changes. The signal only wakes it. */
+  /** PostgreSQL's copier sleeps for up to 30 s while no slot changes. The signal wakes it, also to drop a copy. */
   async lacks(name: string): Promise<boolean> {
     if (!followsLeader(this.#options.status())) {
-      return false;
-    }
-    if ((await this.#query(copiedSlot, [name])).length > 0) {
       return false;
     }
     for (const { pid } of await this.#query(copier)) {
       sendSignal(Number(pid), "SIGUSR1");
     }
-    return true;
+    return (await this.#query(copiedSlot, [name])).length === 0;
   }
 
   end(): void {

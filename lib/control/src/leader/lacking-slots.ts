@@ -1,5 +1,4 @@
 /** Before an operator's leader change: names the slots that the next leader lacks, and waits a little for copies. */
-import { hostPort, sleep } from "@quorate/common";
 import {
   describeSlotLoss,
   lostSlots,
@@ -12,15 +11,13 @@ import {
 } from "@quorate/consensus";
 import type { NodeStatus } from "@quorate/proto";
 import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
-import { listSlots } from "@quorate/proto/coordination/slot-list.ts";
-import { manage } from "@quorate/proto/management.ts";
+import { awaitCopies, listSlots } from "@quorate/proto/coordination/slot-list.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { say } from "../report.ts";
 
 const askMs = 3_000;
 const waitMs = 5_000;
-const againMs = 500;
 
 /** Its status lacks a slot that was made a moment ago. */
 async function slotsOf(leader: NodeStatus): Promise<readonly SlotOfLeader[]> {
@@ -64,21 +61,11 @@ export async function warnBeforeRestarts(session: CohortSession, ids: readonly s
   }
 }
 
-/** Nothing is held meanwhile. The wait is short, because a copy may need traffic that never comes. */
+/** The wait is short, because a follower that lacks a slot's WAL gets a copy only when the consumer reads on. */
 export async function waitForSlots(session: CohortSession, leader: NodeStatus, to: NodeId): Promise<void> {
   const slots = await slotsOf(leader);
-  const losses = (): SlotLoss[] => lostSlots(slots, session.status(to) ?? {});
-  const awaited = (): SlotLoss | undefined => losses().find(({ why }) => why === "not_copied");
-  const next = session.status(to);
-  if (awaited() !== undefined) {
+  if (lostSlots(slots, session.status(to) ?? {}).some(({ why }) => why === "not_copied")) {
     say(`  waiting up to ${waitMs / 1_000} s until ${to} has copies of the logical slots`);
   }
-  const untilMs = performance.now() + waitMs;
-  for (let loss = awaited(); loss && next && performance.now() < untilMs; loss = awaited()) {
-    // The question wakes PostgreSQL's copier, which may sleep for 30 s.
-    const asked = manage(hostPort(next.host, next.grpcPort), "lacksSlot", { name: loss.name }, againMs);
-    await asked.catch(() => undefined);
-    await sleep(againMs);
-  }
-  warn(losses(), to);
+  warn(await awaitCopies(session, slots, to, waitMs), to);
 }

@@ -31,8 +31,8 @@ function noteOn({ leader, nodes }: ClusterPicture, { id }: NodePicture, slot: Sl
   if (id !== leader) {
     return leader === null ? "" : "only on this node, which doesn't lead";
   }
-  if (!slot.failover) {
-    return `${slot.kind === "logical" ? "no failover slot: " : ""}a leader change loses it`;
+  if (slot.kind === "physical") {
+    return "a leader change loses it";
   }
   const isCopy = (each: SlotReport): boolean =>
     each.name === slot.name && each.copy && !each.temporary && each.invalid === "";

@@ -1,6 +1,17 @@
-/** Asks one Postgres for its replication slots: a sidecar its own, and the command line a leader of any release. */
+/** Asks one Postgres for its replication slots, and waits until a follower has copies of them. */
+import { hostPort, sleep } from "@quorate/common";
 import { type LocalServer, localQuery } from "@quorate/common/postgres/local-sql.ts";
-import type { SlotReport } from "@quorate/consensus";
+import {
+  lostSlots,
+  type NodeId,
+  type SlotLoss,
+  type SlotOfLeader,
+  type SlotReport,
+} from "@quorate/consensus";
+import { manage } from "../management.ts";
+import type { CohortSession } from "./cohort-session.ts";
+
+const againMs = 250;
 
 /**
  * PostgreSQL copies slots only from a server that has the physical slot that the copier names. Nothing streams
@@ -22,4 +33,29 @@ const slotsSql = `select slot_name::text as name, slot_type as kind, coalesce(da
 export async function listSlots(server: LocalServer, statementTimeoutMs: number): Promise<SlotReport[]> {
   const options = { values: [copierSlot], statementTimeoutMs, applicationName: "quorate slots" };
   return (await localQuery(server, slotsSql, options)) as SlotReport[];
+}
+
+/** PostgreSQL's copier may sleep for 30 s. This question to a follower's sidecar wakes it. */
+export async function wakeCopier(address: string, name: string): Promise<void> {
+  await manage(address, "lacksSlot", { name }, 1_000).catch(() => undefined);
+}
+
+/** Returns the slots that `to` still lacks after at most `waitMs`. No client is held meanwhile. */
+export async function awaitCopies(
+  session: CohortSession,
+  slots: readonly SlotOfLeader[],
+  to: NodeId,
+  waitMs: number,
+): Promise<SlotLoss[]> {
+  const untilMs = performance.now() + waitMs;
+  for (;;) {
+    const next = session.status(to);
+    const losses = lostSlots(slots, next ?? {});
+    const awaited = losses.find(({ why }) => why === "not_copied");
+    if (awaited === undefined || next === undefined || performance.now() >= untilMs) {
+      return losses;
+    }
+    await wakeCopier(hostPort(next.host, next.grpcPort), awaited.name);
+    await sleep(againMs);
+  }
 }

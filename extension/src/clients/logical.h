@@ -1,0 +1,15 @@
+/*-------------------------------------------------------------------------
+ *
+ * logical.h
+ *	  What the consumers of logical replication get from a cluster.
+ *
+ *	slot_copies.c	Have the followers copy every permanent logical slot.
+ *
+ *-------------------------------------------------------------------------
+ */
+#ifndef QUORATE_LOGICAL_H
+#define QUORATE_LOGICAL_H
+
+extern void quorate_install_slot_copies(void);
+
+#endif /* QUORATE_LOGICAL_H */
