@@ -238,6 +238,7 @@ _PG_init(void)
 	quorate_install_lock_log();
 	quorate_install_consumers();
 	quorate_install_slot_copies();
+	quorate_install_own_tables();
 	quorate_install_revoked();
 	quorate_install_outcome();
 	quorate_install_disk_room();
