@@ -41,6 +41,7 @@
 #include "storage/ipc.h"
 #include "utils/guc.h"
 
+#include "quorum/lease.h"
 #include "quorum/quorum.h"
 
 /* What the client of this walsender says of itself (guc.c) */
@@ -199,6 +200,13 @@ record_between(XLogRecPtr start, XLogRecPtr end)
 	return result;
 }
 
+/* The member may have left for another leader. */
+static void
+end_lease(int code, Datum arg)
+{
+	quorate_end_lease();
+}
+
 /* quorum_routine.introduce: the client of this walsender holds its log up to "start". */
 int
 quorate_introduce(XLogRecPtr start)
@@ -209,7 +217,10 @@ quorate_introduce(XLogRecPtr start)
 
 	note_acknowledged(0, 0);
 	if (!registered)
+	{
 		before_shmem_exit(note_acknowledged, 0);
+		before_shmem_exit(end_lease, 0);
+	}
 	registered = true;
 
 	identity = find_or_add(application_name, quorate_peer_life);

@@ -19,7 +19,7 @@
  * Proof is looked for after the snapshot was taken, when a plan is about to be
  * executed.  A pause before that makes the proof too old; a pause after it is
  * harmless, because the answer was right at the time of the snapshot.  Where
- * the lease has run out, the read waits for a heartbeat.
+ * the lease has ended (lease.c), the read waits for a heartbeat.
  *
  * On a follower, staleness.c decides.
  *
@@ -53,6 +53,7 @@
 #include "utils/guc.h"
 
 #include "clients/clients.h"
+#include "quorum/lease.h"
 #include "quorum/quorum.h"
 
 #define MAX_LEASE_MS		60000
@@ -93,8 +94,6 @@ assign_lease(int newval, void *extra)
 static bool
 read_on_leader(int timeout_ms)
 {
-	uint64		now;
-
 	if (read_proof == PROOF_NONE)
 		return true;
 	/*
@@ -106,18 +105,9 @@ read_on_leader(int timeout_ms)
 		ereport(FATAL,
 				(errcode(ERRCODE_ADMIN_SHUTDOWN),
 				 errmsg("terminating connection due to unexpected postmaster exit")));
-	now = QuorumClock();
-	if (read_proof == PROOF_LEASE)
-	{
-		uint64		proven;
-
-		if (quorate_lease_ms == 0)
-			return true;
-		proven = QuorumProven();
-		if (proven >= now || now - proven <= (uint64) quorate_lease_ms * 1000)
-			return true;
-	}
-	return QuorumProve(now, timeout_ms);
+	if (read_proof == PROOF_LEASE && (quorate_lease_ms == 0 || quorate_lease_holds(quorate_lease_ms)))
+		return true;
+	return QuorumProve(QuorumClock(), timeout_ms);
 }
 
 /* A logical walsender executes SQL, too: that's how subscribers copy tables. */
@@ -258,6 +248,7 @@ quorate_install_reads(void)
 void
 quorate_install_read_hooks(void)
 {
+	quorate_install_lease();
 	next_object_access = object_access_hook;
 	object_access_hook = note_function_call;
 	next_emit_log = emit_log_hook;
