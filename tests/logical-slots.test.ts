@@ -164,6 +164,10 @@ t.test("a follower without a copy of the slot is passed over", async (t) => {
   await until("the copier to end", async () => (await sql(lacking, copier)).length === 0);
   await sql(leader, `select pg_create_logical_replication_slot('${slot}', 'pgoutput', failover => true)`);
   await until("a warning", async () => (await switchover("--to", lacking, "--dry-run")).includes(warning));
+  t.match(await quorate("switchover", "--to", lacking, "--dir", cluster.dir), {
+    code: 1,
+    stderr: /has no copy of the logical slot cdc\. Nothing was changed.*--accept-loss/,
+  });
   await until(`a switchover to choose ${holder}`, async () => {
     await sql(leader, "select pg_log_standby_snapshot()");
     await sql(leader, `select pg_replication_slot_advance('${slot}', pg_current_wal_lsn())`);

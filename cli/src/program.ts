@@ -29,6 +29,7 @@ import { addLogs, addSupportBundle } from "./commands/logs.ts";
 import { addMachines } from "./commands/machines.ts";
 import { addOperations } from "./commands/operations.ts";
 import {
+  acceptLossOption,
   clusterCommand,
   jsonOption,
   localCommand,
@@ -297,6 +298,7 @@ function addSwitchoverAndFailover(parent: Command, words: string): void {
     .option("--to <id>", "the new leader (default: the best candidate)")
     .addOption(waitOption())
     .option("--force", "switch over even if the new leader fails a health check, or its replay lags")
+    .option("--accept-loss", "switch over although that empties unlogged tables, or loses a logical slot")
     .option("--dry-run", "show the steps, and change nothing")
     .addOption(jsonOption())
     .action(actionFor("switchover"));
@@ -330,6 +332,9 @@ function addNodes(program: Command): void {
       .addArgument(new Argument("<id>", "the name of the node"))
       .addOption(jsonOption())
       .action(actionFor(`node ${action}`, "id"));
+    if (action === "stop" || action === "restart") {
+      command.addOption(acceptLossOption());
+    }
     if (action === "stop") {
       command.option("--force", "stop it even if the cluster can't accept writes without this node");
     }
@@ -447,6 +452,7 @@ function addBackups(program: Command): void {
     )
     .option("--dry-run", "check that the repository can be read, show the steps, and change nothing")
     .option("--json", "print the result as a JSON object")
+    .addOption(acceptLossOption())
     .action(async (place: string | undefined, options) => {
       await run("backup set", { ...options, place });
     });

@@ -327,6 +327,10 @@ export const clusterSpecSchema = z
       })
       .optional()
       .describe("Begin with another cluster's data."),
+    acceptLoss: z
+      .boolean()
+      .optional()
+      .describe("The operator may restart or change a leader although that empties unlogged tables."),
     paused: z.boolean().default(false).describe("The operator changes nothing, and starts no pod."),
   })
   .meta(

@@ -5,6 +5,7 @@ import { bad } from "@quorate/control/error-codes.ts";
 import type { Input } from "@quorate/control/operations/index.ts";
 import { type Command, InvalidArgumentError, Option } from "commander";
 import {
+  acceptLossOption,
   clusterCommand,
   jsonOption,
   milliseconds,
@@ -82,6 +83,7 @@ export function addUpgrade(cluster: Command): void {
       "--in-place",
       "with --major: stop the cluster and run pg_upgrade instead, which suits small databases",
     )
+    .addOption(acceptLossOption())
     .option("--without-backup", "with --in-place: don't make a backup first")
     .option(
       "--port-offset <number>",

@@ -1,7 +1,7 @@
 /** The commands for extensions that don't come with PostgreSQL. */
 import path from "node:path";
 import type { Command } from "commander";
-import { clusterCommand, commandGroup, jsonOption, parseMajor } from "./options.ts";
+import { acceptLossOption, clusterCommand, commandGroup, jsonOption, parseMajor } from "./options.ts";
 import { actionFor, type Options, run } from "./run.ts";
 
 export function addExtensions(program: Command): void {
@@ -30,6 +30,7 @@ export function addExtensions(program: Command): void {
       .option("--prebuilt", "take the extension only from the nodes' installation, and never compile it")
       .option("--dry-run", "test the extension on every node, show the steps, and change nothing")
       .addOption(jsonOption())
+      .addOption(acceptLossOption())
       .action(async (given: string, options: Options<"extension add">) => {
         // The process that continues an interrupted job has another working directory.
         const { checkSource } = await import("@quorate/control/extensions/sources.ts");
@@ -57,5 +58,6 @@ export function addExtensions(program: Command): void {
     .argument("<name>", 'its name in "quorate extension list"')
     .option("--dry-run", "check that it isn't in use, and change nothing")
     .addOption(jsonOption())
+    .addOption(acceptLossOption())
     .action(actionFor("extension remove", "name"));
 }

@@ -6,6 +6,7 @@ import { addSuspendAndResume, addUpgrade } from "./cluster.ts";
 import { seconds } from "./leadership.ts";
 import { addAccess, addRevocationAndRecovery } from "./machines.ts";
 import {
+  acceptLossOption,
   clusterCommand,
   commandGroup,
   jsonOption,
@@ -52,7 +53,9 @@ export function addOperations(program: Command): void {
       'a name from "quorate policy list", name:option=value, or the path of a module',
       (text) => absolutePolicy(text, process.cwd()),
     ),
-  ).action(actionFor("policy set", "policy"));
+  )
+    .addOption(acceptLossOption())
+    .action(actionFor("policy set", "policy"));
 }
 
 function addCertificates(program: Command): void {
@@ -149,6 +152,7 @@ function addNodeOperations(node: Command): void {
     .addArgument(new Argument("<id>", "the name of the node"))
     .addOption(policyModuleOption())
     .option("--purge", "also delete the node's data")
+    .addOption(acceptLossOption())
     .action(actionFor("node remove", "id"));
   withDryRun(
     clusterCommand(
@@ -159,6 +163,7 @@ function addNodeOperations(node: Command): void {
     ),
   )
     .addArgument(new Argument("<id>", "the name of the node"))
+    .addOption(acceptLossOption())
     .action(actionFor("node replace", "id"));
 }
 
@@ -209,6 +214,7 @@ function addClusterOperations(cluster: Command): void {
   )
     .argument("[ids...]", "the nodes to restart (default: all)")
     .addOption(waitOption())
+    .addOption(acceptLossOption())
     .action(actionFor("cluster restart", "ids"));
   withDryRun(
     clusterCommand(
@@ -235,6 +241,7 @@ function addClusterOperations(cluster: Command): void {
         .argParser((name: string, others: string[]) => [...others, name])
         .default([], ""),
     )
+    .addOption(acceptLossOption())
     .action(async (given: Record<string, string>, options) => {
       await run("cluster set", { ...options, value: { ...options.value, ...given } });
     });

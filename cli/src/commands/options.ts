@@ -64,6 +64,9 @@ export const waitOption = (): Option =>
     "how long a switchover waits for long transactions to end, while clients keep working (default: 60)",
   ).argParser(positiveInteger);
 
+export const acceptLossOption = (): Option =>
+  new Option("--accept-loss", "go on although a restart or a change of the leader empties unlogged tables");
+
 export const jsonOption = (): Option =>
   new Option("--json", "print the result as a JSON object, and progress messages to standard error");
 

@@ -1,6 +1,6 @@
 /** quorate region switch and promote. */
 import type { Command } from "commander";
-import { clusterCommand, commandGroup, jsonOption } from "./options.ts";
+import { acceptLossOption, clusterCommand, commandGroup, jsonOption } from "./options.ts";
 import { actionFor } from "./run.ts";
 
 export function addRegions(program: Command): void {
@@ -19,6 +19,7 @@ export function addRegions(program: Command): void {
     .argument("<region>", "the new primary region")
     .option("--dry-run", "show the steps, and change nothing")
     .addOption(jsonOption())
+    .addOption(acceptLossOption())
     .action(actionFor("region switch", "region"));
   clusterCommand(
     region,

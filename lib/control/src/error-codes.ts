@@ -45,6 +45,11 @@ export const cliErrors = defineErrors({
     means: "A leader change failed. No acknowledged transaction is lost.",
     todo: "The message names the missing nodes. Bring one of them back, then try again.",
   },
+  loss_not_accepted: {
+    means:
+      "A planned restart or change of the leader would empty unlogged tables, or lose a logical slot. Nothing was changed.",
+    todo: "Do what the message says to keep them, or add --accept-loss. See docs/operating.md.",
+  },
   no_backup_program: {
     means: "No pgBackRest that supports PostgreSQL 18 is available. Nothing was started or changed.",
     todo: "Install a version of pgBackRest that the message names, or start the cluster with --no-backup.",

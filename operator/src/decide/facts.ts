@@ -83,8 +83,8 @@ export type Action =
   | { readonly kind: "prefer"; readonly shard: string; readonly preference: RecordedPreference }
   /** Only into the cluster's record: each node takes them at its next start. */
   | { readonly kind: "storeSettings"; readonly shard: string; readonly settings: Settings }
-  /** An eviction respects the budget, so it can't meet a drain. */
-  | { readonly kind: "evict" | "delete"; readonly node: string }
+  /** An eviction respects the budget, so it can't meet a drain. `isRolling`: the leader will restart, too. */
+  | { readonly kind: "evict" | "delete"; readonly node: string; readonly isRolling?: true }
   | { readonly kind: "role"; readonly name: string }
   | { readonly kind: "database"; readonly name: string; readonly owner: string; readonly locale?: string }
   /** All at the same time. */

@@ -111,7 +111,7 @@ export function* rolling(facts: Facts): Steps {
     return yield {
       reason: "Restarting",
       text: `Restarting ${node} with the new spec`,
-      action: { kind, node },
+      action: { kind, node, isRolling: true },
     };
   }
   yield* rollingObservers(facts, shards);

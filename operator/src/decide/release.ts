@@ -49,7 +49,8 @@ function switchOver(facts: Facts, shard: Shard): Action {
     : {
         kind: "operation",
         name: "switchover",
-        input: good.length < able.length ? { to } : {},
+        // The restarts of the followers have asked for consent. No shard may stay behind now.
+        input: { ...(good.length < able.length && { to }), acceptLoss: true },
         shard: shard.name,
       };
 }

@@ -1,4 +1,5 @@
 /** Carries out the action of a step. Each one may be repeated. */
+import { codeOf } from "@quorate/common";
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import { replacing } from "@quorate/config/logins-config.ts";
 import { restConfigSchema } from "@quorate/config/rest-config.ts";
@@ -90,6 +91,35 @@ function placeIn(text: string | undefined): string | undefined {
   }
 }
 
+const mayChangeLeader: ReadonlySet<string> = new Set([
+  "switchover",
+  "cluster set",
+  "cluster upgrade --in-place",
+  "policy set",
+  "node remove",
+  "extension add",
+  "extension update",
+  "extension remove",
+]);
+
+const withConsent = <Of extends Call>(call: Of, { facts }: Observation): Of =>
+  facts.roster.spec.acceptLoss === true && mayChangeLeader.has(call.name)
+    ? { ...call, input: { ...call.input, acceptLoss: true } }
+    : call;
+
+/** Kubernetes restarts the pods, so the operation is only asked whether it would have needed consent. */
+async function confirmRolling({ facts }: Observation, database: Database): Promise<void> {
+  if (facts.roster.spec.acceptLoss !== true) {
+    await database
+      .perform({ name: "cluster restart", input: { dryRun: true } }, { timeoutMs })
+      .catch((error: unknown) => {
+        if (error instanceof Error && codeOf(error.cause) === "loss_not_accepted") {
+          throw error;
+        }
+      });
+  }
+}
+
 export async function perform(
   action: Action,
   look: Observation,
@@ -107,7 +137,10 @@ export async function perform(
       if (action.name === "shard join" || action.name === "shard remove") {
         return inPod(action, look, owned).catch(failInOneLine);
       }
-      return database.perform(action, { shard: action.shard, ...(action.shard && { timeoutMs }) });
+      return database.perform(withConsent(action, look), {
+        shard: action.shard,
+        ...(action.shard && { timeoutMs }),
+      });
     case "record": {
       const { nodes } = await database.askLeader(action.shard, "record", {});
       const isKnown = nodes.some(({ id }) => id === action.node.id);
@@ -130,6 +163,7 @@ export async function perform(
     }
     case "evict":
     case "delete": {
+      await (action.isRolling && confirmRolling(look, database));
       const pod = look.nodePods.get(action.node);
       return pod && (action.kind === "evict" ? owned.api.evict(pod) : owned.api.delete("Pod", pod));
     }

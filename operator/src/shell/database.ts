@@ -160,7 +160,8 @@ export function failInOneLine(error: unknown): never {
   const parts = [messageOf(error), ...(Array.isArray(blocks) ? blocks.map((text) => `blocks ${text}`) : [])];
   // No user can look into the operator's temporary directory.
   const text = parts.join(" ").replaceAll(/\/\S*\/operator\.pem/g, "the operator's certificate");
-  throw new Error(text.replaceAll(/\s+/g, " ").trim().slice(0, 800));
+  const line = text.replace("--accept-loss", "spec.acceptLoss").replaceAll(/\s+/g, " ").trim().slice(0, 800);
+  throw new Error(line, { cause: error });
 }
 
 export class Database {

@@ -103,7 +103,10 @@ async function restartCluster(fleet: Fleet, seated: Seated, title: string): Prom
     open: async () => ({ ...cluster, provider: fleetProvider(fleet) }),
   };
   const caller = { kind: "program", id: randomUUID(), by: "fleet upgrade" } as const;
-  await whileAwake(cluster, () => perform("cluster restart", target, { ids }, reporter(), caller));
+  // The hosts run the new release already, so one database can't stay behind for its unlogged tables.
+  await whileAwake(cluster, () =>
+    perform("cluster restart", target, { ids, acceptLoss: true }, reporter(), caller),
+  );
   return true;
 }
 

@@ -19,13 +19,20 @@ const policySchema = z
   );
 
 const shard = labelSchema;
+/** This is the value of a checkbox. */
+const acceptLoss = z.literal("on").optional();
 
 export const requestSchema = z.strictObject({
   action: z.discriminatedUnion("verb", [
-    z.strictObject({ shard, verb: z.enum(["switchover", "remove", "start"]), node: nodeIdSchema }),
-    z.strictObject({ shard, verb: z.literal("restart"), node: nodeIdSchema.optional() }),
+    z.strictObject({
+      shard,
+      acceptLoss,
+      verb: z.enum(["switchover", "remove", "start"]),
+      node: nodeIdSchema,
+    }),
+    z.strictObject({ shard, acceptLoss, verb: z.literal("restart"), node: nodeIdSchema.optional() }),
     z.strictObject({ shard, verb: z.literal("add"), zone: labelSchema }),
-    z.strictObject({ shard, verb: z.literal("policy"), policy: policySchema }),
+    z.strictObject({ shard, acceptLoss, verb: z.literal("policy"), policy: policySchema }),
   ]),
   fingerprint: z.string().optional(),
 });
@@ -37,29 +44,35 @@ export const verbsOf = (role: Role, areNodesFixed: boolean): Action["verb"][] =>
 
 /** "start" has no dry run. */
 export function callOf(action: Action, dryRun: boolean): Call {
+  const consent = action.acceptLoss && { acceptLoss: true };
   switch (action.verb) {
     case "switchover":
-      return { name: "switchover", input: { to: action.node, dryRun } };
+      return { name: "switchover", input: { to: action.node, dryRun, ...consent } };
     case "restart":
       return {
         name: "cluster restart",
-        input: { ids: action.node === undefined ? [] : [action.node], dryRun },
+        input: { ids: action.node === undefined ? [] : [action.node], dryRun, ...consent },
       };
     case "start":
       return { name: "node start", input: { id: action.node } };
     case "remove":
-      return { name: "node remove", input: { id: action.node, dryRun } };
+      return { name: "node remove", input: { id: action.node, dryRun, ...consent } };
     case "add":
       return { name: "node add", input: { zone: action.zone, dryRun } };
     case "policy":
-      return { name: "policy set", input: { policy: action.policy, dryRun } };
+      return { name: "policy set", input: { policy: action.policy, dryRun, ...consent } };
     default:
       return action satisfies never;
   }
 }
 
 /** The same as a command, for people and for the audit trail. */
-export function wordsOf(action: Action): string[] {
+export const wordsOf = (action: Action): string[] => [
+  ...commandOf(action),
+  ...(action.acceptLoss ? ["--accept-loss"] : []),
+];
+
+function commandOf(action: Action): string[] {
   switch (action.verb) {
     case "switchover":
       return ["switchover", "--to", action.node];

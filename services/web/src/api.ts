@@ -135,7 +135,7 @@ export type Story = {
   }[];
 };
 
-export type Action = { readonly shard: string } & (
+export type Action = { readonly shard: string; readonly acceptLoss?: "on" | undefined } & (
   | { readonly verb: "switchover" | "remove" | "start"; readonly node: string }
   | { readonly verb: "restart"; readonly node?: string | undefined }
   | { readonly verb: "add"; readonly zone: string }

@@ -9,6 +9,7 @@ import { messageOf } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { runningJob } from "@quorate/config/jobs.ts";
 import { type RecordedLeadership, withReplayDelay } from "@quorate/config/leadership.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import { type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";
 import {
   defaultDetectorOptions,
@@ -26,6 +27,7 @@ import {
 import { forCluster, type NodeStatus } from "@quorate/proto";
 import type { CohortSession } from "@quorate/proto/coordination/cohort-session.ts";
 import { changeAsPlanned } from "@quorate/proto/coordination/hand-over.ts";
+import { unloggedLosses } from "@quorate/proto/coordination/unlogged.ts";
 import type { leadershipOperations } from "@quorate/proto/leadership-operations.ts";
 import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
 import { openSession, rulesetOf } from "../cluster/cohort-changes.ts";
@@ -58,6 +60,8 @@ export class LeadershipManager {
   /** Since when this node has led that term, with no node preferred to it. */
   #settled: { readonly term: Term; readonly sinceMs: number } | undefined;
   #compared = "";
+  /** What the last look before a return has found that it would empty. */
+  #unlogged: string | undefined;
   #waitsFor: string | undefined;
   #isWorking = false;
   #isEnded = false;
@@ -173,7 +177,7 @@ export class LeadershipManager {
     this.#watch?.session.close();
     this.#watch = undefined;
     this.#state = initialReturn;
-    this.#waitsFor = undefined;
+    this.#waitsFor = this.#unlogged = undefined;
   }
 
   #session(own: NodeStatus): CohortSession {
@@ -200,7 +204,9 @@ export class LeadershipManager {
     const session = this.#session(own);
     const step = this.#step(session);
     this.#waitsFor =
-      step.kind === "wait" ? `the leadership returns to ${step.to} later: ${step.reason}` : undefined;
+      step.kind === "stay" || (step.kind === "handOver" && this.#unlogged === undefined)
+        ? undefined
+        : `the leadership returns to ${step.to} later: ${this.#unlogged ?? step.reason}`;
     if (step.kind !== "handOver") {
       return;
     }
@@ -262,6 +268,14 @@ export class LeadershipManager {
       .find(({ isForAllShards }) => isForAllShards);
     if (job !== undefined) {
       return `"${job.command}" runs`;
+    }
+    const { dir, ports } = this.#options.node.config;
+    [this.#unlogged] = await unloggedLosses({
+      socketDirectory: nodePaths(dir).run,
+      port: ports.postgres,
+    }).catch((error: unknown) => [`the unlogged tables can't be listed: ${messageOf(error)}`]);
+    if (this.#unlogged !== undefined) {
+      return this.#unlogged;
     }
     const step = this.#isEnded ? undefined : this.#step(session);
     // The attempt that is under way has already doubled the waiting time, so only the health of the node counts here.

@@ -1,5 +1,6 @@
 /** What a sidecar asks its Postgres before a suspension. */
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { unloggedLosses } from "@quorate/proto/coordination/unlogged.ts";
 
 /**
  * Not the sidecar's own sessions, and not the copier of slots, whose user is $1. Nor a gateway's own query that the leader
@@ -21,13 +22,6 @@ select array(select format('%s has a session in database %s (pid %s, %s)', usena
 
 const wholeServerSql = `select format('the subscription %I would stand still', subname) as what from pg_subscription where subenabled
 union all select 'the jobs of pg_cron would not run' where current_setting('shared_preload_libraries') ~ 'pg_cron'`;
-
-/** This goes by the size, because reading the rows would run their owner's policies. */
-const unloggedSql = `select format('the unlogged %s %s in database %I would be %s', case relkind when 'S' then 'sequence' else 'table' end,
-    oid::regclass, current_database(), case relkind when 'S' then 'reset' else 'emptied' end) as what
-  from pg_class where case when relpersistence <> 'u' then false
-    when relkind = 'S' then pg_sequence_last_value(oid) is not null
-    else relkind = 'r' and pg_relation_size(oid) > 0 end limit 5`;
 
 /** A damaged segment counts for only a minute, because by then it is repaired or has its alarm. */
 const unarchivedSql = `select format('%s is not archived yet', min(replace(name, '.ready', ''))) as what
@@ -80,13 +74,7 @@ export class SuspendQueries {
 
   /** What a suspension would lose or stop, besides sessions. */
   async losses(signal: AbortSignal): Promise<string[]> {
-    const found = await this.#list(wholeServerSql);
-    const names = "select datname as what from pg_database where datallowconn and datconnlimit <> -2";
-    for (const database of await this.#list(names)) {
-      signal.throwIfAborted();
-      found.push(...(await this.#list(unloggedSql, database)));
-    }
-    return found;
+    return [...(await this.#list(wholeServerSql)), ...(await unloggedLosses(this.#postgres, signal))];
   }
 
   async closeSegment(): Promise<void> {
@@ -101,8 +89,8 @@ export class SuspendQueries {
     return this.#list(unarchivedSql);
   }
 
-  async #list(sql: string, database?: string): Promise<string[]> {
-    return (await this.#ask(sql, database)).map(({ what }) => String(what));
+  async #list(sql: string): Promise<string[]> {
+    return (await this.#ask(sql)).map(({ what }) => String(what));
   }
 
   #ask(sql: string, database = "postgres", values: readonly string[] = []): ReturnType<typeof localQuery> {

@@ -6,7 +6,13 @@ import type { LabCluster } from "@quorate/lab/clusters/lab-cluster.ts";
 import { type Fault, killNode, nothing, powerOff } from "./fault.ts";
 
 async function rollingRestart(lab: LabCluster): Promise<void> {
-  const { code, stdout, stderr } = await quorate("cluster", "restart", "--dir", lab.open.dir);
+  const { code, stdout, stderr } = await quorate(
+    "cluster",
+    "restart",
+    "--accept-loss",
+    "--dir",
+    lab.open.dir,
+  );
   if (code !== 0) {
     throw new Error(`quorate cluster restart has failed: ${stdout}${stderr}`);
   }

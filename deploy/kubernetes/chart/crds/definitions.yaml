@@ -602,6 +602,9 @@ spec:
                         maxLength: 64
                   required:
                     - secret
+                acceptLoss:
+                  description: The operator may restart or change a leader although that empties unlogged tables.
+                  type: boolean
                 paused:
                   default: false
                   description: The operator changes nothing, and starts no pod.

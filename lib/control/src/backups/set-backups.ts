@@ -40,6 +40,8 @@ export type Restart = (shard: Shard, ids: string[]) => Promise<unknown>;
 export type SetOptions = {
   /** Default: without a job. */
   readonly restart?: Restart;
+  /** It gets the shards that will restart, and may refuse before anything is stored. */
+  readonly beforeRestarts?: (shards: readonly Shard[]) => Promise<void>;
   readonly dryRun?: boolean;
   /** The name of the new settings. Default: a random one. */
   readonly revision?: string;
@@ -260,6 +262,7 @@ async function makeLastPoint(home: Shard): Promise<void> {
 
 export async function setBackups(home: Shard, change: BackupChange, options: SetOptions = {}) {
   const plans = await checkBackups(home, change, options);
+  await options.beforeRestarts?.(plans.flatMap(({ kind, shard }) => (kind === "add" ? [shard] : [])));
   for (const warning of new Set(plans.flatMap(({ access }) => scheduleWarnings(access)))) {
     warn(warning);
   }

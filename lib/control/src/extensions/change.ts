@@ -15,6 +15,7 @@ import { coveredShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { checkJob, decided, finalError, isResumed, recall, remember } from "../jobs/steps.ts";
+import { type Consent, confirmOnShards } from "../leader/consent.ts";
 import { addToResult, say, shellWord, showSteps, warn } from "../report.ts";
 import { checkNoUpgrade } from "../upgrades/major/clusters.ts";
 import { dropOnNodes, nodeLabel, rollOut, type Surveyed, survey, tryOnNodes } from "./rollout.ts";
@@ -22,7 +23,7 @@ import { addLibraries, bringToLeader, cataloguedName, checkSource, type ForProgr
 import { updateDatabases } from "./sql-update.ts";
 import { librariesToKeep, obstaclesTo, type Provided, usesBySettings, usesIn } from "./uses.ts";
 
-export type SourceOptions = {
+export type SourceOptions = Consent & {
   readonly source: string;
   /** For a later upgrade to this major version. */
   readonly major?: number;
@@ -234,12 +235,14 @@ async function install(shards: Shards, verb: "add" | "update", options: SourceOp
       throw inUse(`${name} can't be replaced by version ${version}`, obstacles);
     }
     const list = await tryEverywhere(shards, bundle, programs);
+    const isFirst = forMajor(home.listed, home.major).length === 0;
+    const loadsCode = bundle.preload.length > 0 || (present !== undefined && bundle.modules.length > 0);
+    const needsRestart = isNew && isInUse && (isFirst || loadsCode);
+    await confirmOnShards(needsRestart ? shards.map(({ shard }) => shard) : [], options);
     if (options.dryRun === true) {
-      const isFirst = forMajor(home.listed, home.major).length === 0;
-      const loadsCode = bundle.preload.length > 0 || (present !== undefined && bundle.modules.length > 0);
       await dropOnNodes(shards, sha256);
       return showSteps([
-        ...(isNew ? stepsOf(bundle, isInUse && (isFirst || loadsCode)) : [`keep ${name} ${version}`]),
+        ...(isNew ? stepsOf(bundle, needsRestart) : [`keep ${name} ${version}`]),
         ...(verb === "update" && isInUse
           ? ["run ALTER EXTENSION … UPDATE in each database that needs it"]
           : []),
@@ -298,7 +301,11 @@ const removedSchema = bundleManifestSchema
   .pick({ name: true, extensions: true, modules: true, preload: true })
   .extend({ sha256: z.string() });
 
-export async function removeExtension(cluster: Deployment, given: string, options: { dryRun?: boolean }) {
+export async function removeExtension(
+  cluster: Deployment,
+  given: string,
+  options: Consent & { dryRun?: boolean },
+) {
   const shards = await surveyAll(cluster);
   await finishPuttingBack(shards);
   const [home] = shards;
@@ -337,6 +344,7 @@ export async function removeExtension(cluster: Deployment, given: string, option
     }
   };
   await checkUnused(begun !== undefined);
+  await confirmOnShards(old?.preload.length ? shards.map(({ shard }) => shard) : [], options);
   if (options.dryRun === true) {
     const restart = old?.preload.length
       ? ["restart each node, the leader last and after it has handed over"]

@@ -108,10 +108,13 @@ export type HandOverOptions = {
   /** In seconds. */
   readonly wait?: number;
   readonly force?: boolean;
+  /** It throws rather than lose a logical slot. A job doesn't ask for that, because it must not stop halfway. */
+  readonly keepsSlots?: boolean;
 };
 
 export type LeaderOptions = HandOverOptions & {
   readonly to?: string;
+  readonly acceptLoss?: boolean;
   readonly dryRun?: boolean;
 };
 
@@ -196,7 +199,10 @@ export async function switchover(cluster: Shard, options: LeaderOptions) {
       return showPlan("switchover", situation);
     }
     say(`handing the leadership over from ${leader.node} to ${to}`);
-    const problem = await handOver(session, leader, to, options);
+    const problem = await handOver(session, leader, to, {
+      ...options,
+      keepsSlots: options.acceptLoss !== true,
+    });
     if (problem !== undefined) {
       throw cliErrors.error("leader_change_failed", problem);
     }
@@ -209,10 +215,10 @@ export async function handOver(
   session: CohortSession,
   leader: NodeStatus,
   to: NodeId,
-  { wait = defaultReadinessOptions.waitMs / 1_000, force = false }: HandOverOptions = {},
+  { wait = defaultReadinessOptions.waitMs / 1_000, force = false, keepsSlots = false }: HandOverOptions = {},
 ): Promise<string | undefined> {
   warnOfChecks(session, to);
-  await waitForSlots(session, leader, to);
+  await waitForSlots(session, leader, to, !keepsSlots);
   const reason = `an operator hands the leadership over from ${leader.node}`;
   const request = {
     leader: leader.node,

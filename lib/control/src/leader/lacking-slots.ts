@@ -1,6 +1,7 @@
 /** Before an operator's leader change: names the slots that the next leader lacks, and waits a little for copies. */
 import {
   describeSlotLoss,
+  isOfWorkflow,
   lostSlots,
   type NodeId,
   noLsn,
@@ -15,6 +16,7 @@ import { awaitCopies, listSlots } from "@quorate/proto/coordination/slot-list.ts
 import { withSocketOf } from "../deployment/superuser.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { say } from "../report.ts";
+import { lossNotAccepted } from "./loss-not-accepted.ts";
 
 const askMs = 3_000;
 const waitMs = 5_000;
@@ -62,10 +64,24 @@ export async function warnBeforeRestarts(session: CohortSession, ids: readonly s
 }
 
 /** The wait is short, because a follower that lacks a slot's WAL gets a copy only when the consumer reads on. */
-export async function waitForSlots(session: CohortSession, leader: NodeStatus, to: NodeId): Promise<void> {
+export async function waitForSlots(
+  session: CohortSession,
+  leader: NodeStatus,
+  to: NodeId,
+  mayLose = true,
+): Promise<void> {
   const slots = await slotsOf(leader);
   if (lostSlots(slots, session.status(to) ?? {}).some(({ why }) => why === "not_copied")) {
     say(`  waiting up to ${waitMs / 1_000} s until ${to} has copies of the logical slots`);
   }
-  warn(await awaitCopies(session, slots, to, waitMs), to);
+  const losses = await awaitCopies(session, slots, to, waitMs);
+  // A workflow whose slot is lost copies again by itself.
+  const lost = losses.filter(({ name, why }) => why === "not_copied" && !isOfWorkflow(name));
+  if (!mayLose && lost.length > 0) {
+    throw lossNotAccepted(
+      lost.map(({ name }) => `${to} has no copy of the logical slot ${name}`),
+      "Let the slot's consumer catch up",
+    );
+  }
+  warn(losses, to);
 }

@@ -5,7 +5,7 @@ import { z } from "zod";
 import { withChoice } from "../backups/chosen-repository.ts";
 import { endingWithDoubts } from "../backups/newest-commits.ts";
 import type { Restart } from "../backups/set-backups.ts";
-import { type Deployment, filesOf } from "../deployment/deployment.ts";
+import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
 import { restoreAllShards, restoreShard } from "../providers/restore.ts";
@@ -100,12 +100,12 @@ export const rows = {
   }),
   "backup set": row({
     scope: "all",
-    input: { place: text, second: flag, dryRun: flag },
+    input: { place: text, second: flag, acceptLoss: flag, dryRun: flag },
     requires: [
       standalone('use "quorate fleet backup"', "`fleet backup`"),
       { ...bySpec, refusal: () => bad("on Kubernetes, change spec.backup") },
     ],
-    async run(cluster, { place, second, ...input }, target) {
+    async run(cluster, { place, second, acceptLoss, ...input }, target) {
       const { noChange, readChange, readSecondChange } = await import("../backups/backup-change.ts");
       const { setAndAdvise } = await import("../backups/set-backups.ts");
       if (second === true && place === undefined) {
@@ -120,9 +120,17 @@ export const rows = {
       const restart: Restart = async ({ file }, ids) => {
         const ofShard = { ...target, ...(file.shards !== undefined && { shard: file.cluster }) };
         const { rows } = await import("./nodes.ts");
-        await performRow("cluster restart", rows["cluster restart"], ofShard, { ids }, reporter());
+        await performRow(
+          "cluster restart",
+          rows["cluster restart"],
+          ofShard,
+          { ids, acceptLoss: true },
+          reporter(),
+        );
       };
-      return planOrDone(input, setAndAdvise(cluster, change, { ...input, restart }));
+      const { confirmOnShards } = await import("../leader/consent.ts");
+      const beforeRestarts = (shards: readonly Shard[]) => confirmOnShards(shards, { acceptLoss });
+      return planOrDone(input, setAndAdvise(cluster, change, { ...input, restart, beforeRestarts }));
     },
   }),
   restore: row({

@@ -9,6 +9,7 @@ const ofSource = {
   binDir: text,
   prebuilt: flag,
   preload: texts,
+  acceptLoss: flag,
   dryRun: flag,
 };
 
@@ -37,7 +38,7 @@ export const rows = {
   }),
   "extension remove": row({
     scope: "all",
-    input: { name: z.string().min(1), dryRun: flag },
+    input: { name: z.string().min(1), acceptLoss: flag, dryRun: flag },
     requires: [],
     job: true,
     run: async (cluster, { name, ...input }) =>

@@ -7,8 +7,10 @@ import {
   returnAfterSchema,
 } from "@quorate/config/leadership.ts";
 import { z } from "zod";
+import type { Shard } from "../deployment/deployment.ts";
 import { isForAllShards } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
+import type { Consent } from "../leader/consent.ts";
 import type { OperatorAction } from "../nodes/node-control.ts";
 import { bySpec, type Requirement, standalone } from "./capabilities.ts";
 import { optional, planOrDone, row } from "./row.ts";
@@ -16,6 +18,7 @@ import { optional, planOrDone, row } from "./row.ts";
 const { flag, text, texts, count } = optional;
 const id = z.string();
 const dryRun = flag;
+const acceptLoss = flag;
 const ownNodes: Requirement[] = [
   {
     capability: "notRegister",
@@ -26,6 +29,7 @@ const ownNodes: Requirement[] = [
 ];
 
 const leader = () => import("../leader/change-leader.ts");
+const consent = () => import("../leader/consent.ts");
 const leadership = () => import("../leader/leadership.ts");
 const shards = () => import("../deployment/each-shard.ts");
 const lives = () => import("../nodes/lives.ts");
@@ -33,13 +37,20 @@ const members = () => import("../nodes/membership.ts");
 const regions = () => import("../nodes/region.ts");
 const sleep = () => import("../nodes/suspend.ts");
 
+const confirmIfLeader = async (shard: Shard, input: Consent & { readonly id: string }): Promise<void> =>
+  (await consent()).confirmOnShards([shard], input, (leader) => leader === input.id);
+
 const control = (action: OperatorAction) =>
   row({
     scope: "shard",
-    input: { id, force: flag },
+    input: { id, force: flag, acceptLoss },
     requires: [],
-    run: async (cluster, input) =>
-      (await import("../nodes/node-control.ts")).nodeControl(cluster, action, input.id, input),
+    async run(cluster, input) {
+      if (action === "stop" || action === "restart") {
+        await confirmIfLeader(cluster, input);
+      }
+      return (await import("../nodes/node-control.ts")).nodeControl(cluster, action, input.id, input);
+    },
   });
 
 const onData = (body: "acceptLife" | "putBack" | "clearAside") =>
@@ -53,9 +64,12 @@ const onData = (body: "acceptLife" | "putBack" | "clearAside") =>
 export const rows = {
   switchover: row({
     scope: "shard",
-    input: { to: text, wait: count, force: flag, dryRun },
+    input: { to: text, wait: count, force: flag, acceptLoss, dryRun },
     requires: [],
-    run: async (cluster, input) => (await leader()).switchover(cluster, input),
+    async run(cluster, input) {
+      await (await consent()).confirmOnShards([cluster], input);
+      return (await leader()).switchover(cluster, input);
+    },
   }),
   failover: row({
     scope: "shard",
@@ -117,30 +131,37 @@ export const rows = {
   }),
   "node remove": row({
     scope: "shard",
-    input: { id, policy: text, purge: flag, dryRun },
+    input: { id, policy: text, purge: flag, acceptLoss, dryRun },
     requires: ownNodes,
     job: { isDone: (code) => code === "unknown_node" },
-    run: async (cluster, input) => planOrDone(input, (await members()).removeNode(cluster, input.id, input)),
+    async run(cluster, input) {
+      await confirmIfLeader(cluster, input);
+      return planOrDone(input, (await members()).removeNode(cluster, input.id, input));
+    },
   }),
   "node replace": row({
     scope: "shard",
-    input: { id, dryRun },
+    input: { id, acceptLoss, dryRun },
     requires: ownNodes,
     job: true,
-    run: async (cluster, input) => planOrDone(input, (await members()).replaceNode(cluster, input.id, input)),
+    async run(cluster, input) {
+      await confirmIfLeader(cluster, input);
+      return planOrDone(input, (await members()).replaceNode(cluster, input.id, input));
+    },
   }),
   "policy set": row({
     scope: "either",
-    input: { policy: z.string(), dryRun },
+    input: { policy: z.string(), acceptLoss, dryRun },
     requires: ownNodes,
     job: true,
-    run: async (cluster, input, target) =>
-      planOrDone(
-        input,
-        (await shards()).onEachShard(cluster, target, input, async (shard, options) =>
+    async run(cluster, input, target) {
+      const change = async (how: { readonly dryRun?: boolean }) =>
+        (await shards()).onEachShard(cluster, target, how, async (shard, options) =>
           (await members()).changePolicy(shard, input.policy, options),
-        ),
-      ),
+        );
+      await (await consent()).confirmPlan(cluster, target, input, () => change({ dryRun: true }));
+      return planOrDone(input, change(input));
+    },
   }),
   "node lives": row({
     scope: "shard",
@@ -153,14 +174,15 @@ export const rows = {
   "node clear": onData("clearAside"),
   "cluster restart": row({
     scope: "either",
-    input: { ids: texts, wait: count, dryRun },
+    input: { ids: texts, wait: count, acceptLoss, dryRun },
     requires: [],
     job: true,
-    run: async (cluster, { ids = [], ...input }, target) =>
-      planOrDone(
-        input,
-        (await import("../nodes/restart-shards.ts")).restartShards(cluster, target, ids, input),
-      ),
+    async run(cluster, { ids = [], ...input }, target) {
+      const isNamed = (leader: string): boolean => ids.length === 0 || ids.includes(leader);
+      await (await consent()).confirmLoss(cluster, target, input, isNamed);
+      const { restartShards } = await import("../nodes/restart-shards.ts");
+      return planOrDone(input, restartShards(cluster, target, ids, input));
+    },
   }),
   "cluster recover": row({
     scope: "shard",
@@ -170,11 +192,15 @@ export const rows = {
   }),
   "region switch": row({
     scope: "all",
-    input: { region: z.string(), dryRun },
+    input: { region: z.string(), acceptLoss, dryRun },
     requires: [standalone(), bySpec],
     job: true,
-    run: async (cluster, input, target) =>
-      planOrDone(input, (await regions()).switchRegion(cluster, target, input.region, input)),
+    async run(cluster, input, target) {
+      const change = async (how: { readonly dryRun?: boolean }) =>
+        (await regions()).switchRegion(cluster, target, input.region, how);
+      await (await consent()).confirmPlan(cluster, target, input, () => change({ dryRun: true }));
+      return planOrDone(input, change(input));
+    },
   }),
   "region promote": row({
     scope: "all",

@@ -22,11 +22,15 @@ export const rows = {
   }),
   "cluster set": row({
     scope: "all",
-    input: { value: optional.settings, unset: texts, dryRun: flag },
+    input: { value: optional.settings, unset: texts, acceptLoss: flag, dryRun: flag },
     requires: [],
     job: true,
-    run: async (cluster, { value = {}, unset = [], ...input }) =>
-      planOrDone(input, (await postgres()).changeSettings(cluster, { value, unset }, input)),
+    async run(cluster, { value = {}, unset = [], ...input }, target) {
+      const { changeSettings, needsRestart } = await postgres();
+      const { confirmLoss } = await import("../leader/consent.ts");
+      await confirmLoss(cluster, target, input, (_, server) => needsRestart(server, { value, unset }));
+      return planOrDone(input, changeSettings(cluster, { value, unset }, input));
+    },
   }),
   "rest on": row({
     scope: "none",

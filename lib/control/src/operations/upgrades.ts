@@ -8,12 +8,15 @@ const { flag, text, count } = optional;
 const common = { binDir: text, dryRun: flag };
 const advice = 'use "quorate fleet upgrade"';
 
+const consent = () => import("../leader/consent.ts");
+
 export const rows = {
   "cluster upgrade": row({
     scope: "either",
     // A controller has another working directory.
     input: {
       ...common,
+      acceptLoss: flag,
       binDir: z
         .string()
         .overwrite((given) => path.resolve(given))
@@ -22,6 +25,7 @@ export const rows = {
     requires: [standalone(advice, "`fleet upgrade`"), bySpec],
     job: true,
     async run(cluster, input, target) {
+      await (await consent()).confirmLoss(cluster, target, input);
       const { upgradeCluster } = await import("../upgrades/together.ts");
       return planOrDone(input, upgradeCluster(cluster, target, input));
     },
@@ -45,9 +49,14 @@ export const rows = {
   }),
   "cluster upgrade --in-place": row({
     scope: "all",
-    input: { ...common, major: z.int(), withoutBackup: flag },
+    input: { ...common, major: z.int(), withoutBackup: flag, acceptLoss: flag },
     requires: [standalone(advice, "`fleet upgrade`"), bySpec],
-    run: async (cluster, input) =>
-      planOrDone(input, (await import("../upgrades/major/in-place.ts")).upgradeInPlace(cluster, input)),
+    async run(cluster, input, target) {
+      await (await consent()).confirmLoss(cluster, target, input);
+      return planOrDone(
+        input,
+        (await import("../upgrades/major/in-place.ts")).upgradeInPlace(cluster, input),
+      );
+    },
   }),
 };

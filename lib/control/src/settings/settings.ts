@@ -5,6 +5,7 @@
 
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, hostPort, messageOf } from "@quorate/common";
+import { type LocalServer, localQuery } from "@quorate/common/postgres/local-sql.ts";
 import { bundlesSetting } from "@quorate/config/bundles/list.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { NodeId } from "@quorate/consensus";
@@ -194,6 +195,15 @@ async function change(
       `the settings are stored, but ${missed.join(", ")} can't confirm them now. A node that comes back applies them automatically`,
     );
   }
+}
+
+/** Tells whether that server would have to restart. A value that it shows already needs no restart. */
+export async function needsRestart(server: LocalServer, { value, unset }: SettingsChange): Promise<boolean> {
+  const wanted = { ...value, ...Object.fromEntries(unset.map((name) => [name, null])) };
+  const sql = `select from pg_settings s, json_each_text($1) w where context = 'postmaster'
+    and (pending_restart or w.value is distinct from current_setting(s.name)) and lower(s.name) = lower(w.key)`;
+  const options = { values: [JSON.stringify(wanted)], applicationName: "quorate settings" };
+  return (await localQuery(server, sql, options)).length > 0;
 }
 
 /** For one shard only, and also for the list of bundles. */

@@ -137,6 +137,9 @@ export function ActionDialog({ client, request, live, close }: Props) {
   const dialog = useRef<HTMLDialogElement>(null);
   const outcome = useRef<HTMLDivElement>(null);
   const [stage, setStage] = useState<Stage>({ is: "choosing" });
+  // The checkbox appears when a preview has asked for that option, and then stays.
+  const needsConsent = useRef(false);
+  needsConsent.current ||= stage.is === "choosing" && stage.problem?.includes("--accept-loss") === true;
   useLayoutEffect(() => dialog.current?.showModal(), []);
   // The text gets the focus, and never the button that acts: a second Enter must change nothing.
   useLayoutEffect(() => {
@@ -180,7 +183,13 @@ export function ActionDialog({ client, request, live, close }: Props) {
       "form",
       { onSubmit, onInput: () => setStage({ is: "choosing" }) },
       h("h2", { id: "action" }, `${titles[request.verb]} · ${request.shard.name}`),
-      h("fieldset", { class: "item", disabled: isFixed }, fields(request, live.session?.policies ?? [])),
+      h(
+        "fieldset",
+        { class: "item", disabled: isFixed },
+        fields(request, live.session?.policies ?? []),
+        needsConsent.current &&
+          el("label", h("input", { type: "checkbox", name: "acceptLoss" }), "Accept the loss"),
+      ),
       h(
         "div",
         { class: "item", ref: outcome, tabIndex: -1, "aria-live": "polite" },
