@@ -28,6 +28,7 @@
 #include "backup/backup.h"
 #include "clients/clients.h"
 #include "clients/logical.h"
+#include "clients/log_passwords.h"
 #include "clients/receipts.h"
 #include "logins/logins.h"
 #include "quorum/quorum.h"
@@ -218,6 +219,9 @@ _PG_init(void)
 	quorate_install_restoring();
 	/* pg_upgrade and pg_amcheck work on servers that are part of no cohort, too. */
 	quorate_install_owners_code();
+	/* Their logs must keep no passwords either. */
+	quorate_install_log_context();
+	quorate_install_log_passwords();
 
 	/* A server that only replays an archive is part of no cohort. */
 	if (quorate_restoring)
@@ -227,7 +231,6 @@ _PG_init(void)
 	quorate_install_placeholders();
 	quorate_define_lost_requests();
 	shard_define_relays();
-	quorate_install_log_context();
 	quorate_install_built_in_statements();
 	/* Later hooks wrap earlier ones.  The guards of logins and workflows see a utility statement before the shard does. */
 	shard_install_utility_hook();
