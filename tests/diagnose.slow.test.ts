@@ -68,8 +68,12 @@ await t.test("a lock pile-up", async (t) => {
     },
   ]);
   const id = trees[0]?.session.id ?? "";
-  t.equal(trees[0]?.command, `quorate session end ${id}`);
-  t.match((await shown(t, "locks")).stdout, new RegExp(`Session ${id} blocks .*sessions wait up to`, "s"));
+  const target = trees[0]?.session.target ?? "";
+  t.equal(trees[0]?.command, `quorate session end ${target}`);
+  t.match(
+    (await shown(t, "locks")).stdout,
+    new RegExp(`Session ${target} blocks .*sessions wait up to`, "s"),
+  );
   t.notMatch(JSON.stringify(await ask("sessions", {})), "secret", "queries have no constants");
   t.match(
     (await until("tables", {}, isWhole)).tables,
@@ -83,7 +87,7 @@ await t.test("a lock pile-up", async (t) => {
   });
 
   await t.rejects(ask("session cancel", { id }), /no statement to cancel/);
-  t.match(await shown(t, "session", "end", id), { code: 0 });
+  t.match(await shown(t, "session", "end", target), { code: 0 });
   t.equal(await migrated, "ok");
   // On a slow machine, those that wait for the pool may have been refused meanwhile.
   t.ok((await Promise.all(written)).filter((code) => code === "ok").length >= 24 - waitingForPool);

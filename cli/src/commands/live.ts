@@ -96,15 +96,20 @@ function addSessions(program: Command, exit: Exit): void {
     program,
     "session",
     "cancel a session's statement, or end sessions",
-    "quorate session end 3f9a1c07be",
+    "quorate session end 3f9a1c07be-52d0e81c",
   );
   const summaries = {
     cancel: "cancel the statement that a session runs, and keep it connected",
     end: "disconnect a session, and roll back its transaction on all shards",
   };
   for (const action of ["cancel", "end"] as const) {
-    liveCommand(session, action, summaries[action], `quorate session ${action} 3f9a1c07be`)
-      .addArgument(new Argument("<id>", 'the id that "quorate sessions" or "quorate locks" shows'))
+    liveCommand(session, action, summaries[action], `quorate session ${action} 3f9a1c07be-52d0e81c`)
+      .addArgument(
+        new Argument(
+          "<id>",
+          'as "quorate sessions" or "quorate locks" shows it. Without the part after the dash, later work is hit, too',
+        ),
+      )
       .action(async (id, options) => {
         await run(`session ${action}`, { ...options, id }, async (result) =>
           print((await sessionsFormat()).signalLines(result)),

@@ -29,7 +29,7 @@ const shortStates: Partial<Record<Session["state"], string>> = {
 const placesOf = ({ backends }: Session): string => [...new Set(backends.map(placeName))].join(",");
 
 const sessionColumns: readonly Column<Session>[] = [
-  ["SESSION", "fixed", ({ id }) => id],
+  ["SESSION", "fixed", ({ target }) => target],
   ["STATE", "fixed", ({ state }) => shortStates[state] ?? state],
   ["FOR", "number", ({ stateMs }) => briefTime(stateMs)],
   ["CLIENT", "text", ({ address }) => address ?? "-"],
@@ -134,7 +134,7 @@ function branchLines({ waiters }: LockNode, indent: string, depth: number): stri
     const { session, waitsFor } = node;
     const isLast = at === shown.length - 1 && rest === 0;
     const below = indent + (isLast ? "   " : "│  ");
-    const who = group.length === 1 ? `${session.id} waits` : `${group.length} sessions wait up to`;
+    const who = group.length === 1 ? `${session.target} waits` : `${group.length} sessions wait up to`;
     const others = session.blockedBy.length > 1 ? `, also behind ${session.blockedBy.length - 1} more` : "";
     const isOneHost = group.every((each) => each.session.address === session.address);
     return [
@@ -154,7 +154,7 @@ function branchLines({ waiters }: LockNode, indent: string, depth: number): stri
 
 function treeLines(tree: LockTree, target: Target): string[] {
   const { session, blocks, holds, isDeadlock, waitsFor, longestWaitMs, advice, command } = tree;
-  const name = session.kind === "prepared" ? "A prepared transaction" : `Session ${session.id}`;
+  const name = session.kind === "prepared" ? "A prepared transaction" : `Session ${session.target}`;
   return [
     `${isDeadlock ? "DEADLOCK: " : ""}${name} blocks ${counted(blocks, "session")}, for up to ${briefTime(longestWaitMs)}`,
     ...sessionFacts(session),

@@ -1,6 +1,7 @@
 /** SHOW SESSIONS, CANCEL SESSION and KILL SESSION, on which `quorate sessions` and `quorate session` rest. */
 
 import { randomBytes } from "node:crypto";
+import { idIn, isStillMeant, targetOf } from "@quorate/proto/session-target.ts";
 import { wireError } from "@quorate/wire/errors.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Clients } from "../cluster/clients.ts";
@@ -60,6 +61,21 @@ function queryOf({ link, branch, activity }: Session, state: string): string | n
   return textOf(state === "idle in transaction" ? meter?.last : meter?.running) || null;
 }
 
+function presentTarget(id: string, sessions: readonly Session[], state: string): string {
+  if (state === "idle") {
+    return targetOf(id, "idle");
+  }
+  const activities = sessions.map(({ activity }) => activity);
+  const meter = sessions[0]?.link.whole?.meter;
+  return targetOf(id, {
+    // One statement of a sharded session can be many on its shards.
+    statement: meter?.running
+      ? meter.runningSinceMs
+      : activities.map(({ requests, executesSinceMs }) => [requests, executesSinceMs]),
+    transaction: activities.flatMap(({ transactions }) => transactions || []),
+  });
+}
+
 function clientCells(id: string, sessions: readonly Session[], nowMs: number): Cell[] {
   const [first] = sessions as [Session];
   const { link, branch, settings, activity, gone } = first;
@@ -74,6 +90,7 @@ function clientCells(id: string, sessions: readonly Session[], nowMs: number): C
     Math.max(0, Math.round(stateMs)),
     Math.round(nowMs - activity.connectedAtMs),
     queryOf(first, state),
+    presentTarget(id, sessions, state),
   ];
 }
 
@@ -87,6 +104,7 @@ const clientColumns = [
   "state_ms",
   "connected_ms",
   "query",
+  "target",
 ];
 const serverColumns = ["shard", "node", "process_id", "held_ms"];
 
@@ -148,7 +166,7 @@ function signal(parts: readonly Part[], verb: "CANCEL" | "KILL"): void {
 }
 
 /**
- * `words` are `id[,id…]`, perhaps followed by `IF state[,state…] milliseconds`. With that condition, only those are
+ * `words` are `id[,id…]`, where an id may be a target, perhaps followed by `IF state[,state…] milliseconds`. With that condition, only those are
  * signalled that have been in one of these states for so long. Returns a row for each session that was signalled.
  */
 export function signalSessions(worker: AdminHost, verb: "CANCEL" | "KILL", words: readonly string[]): Table {
@@ -157,17 +175,23 @@ export function signalSessions(worker: AdminHost, verb: "CANCEL" | "KILL", words
     throw new Error(`${verb} SESSION takes one id, or several with commas and no spaces between them`);
   }
   const [all, nowMs] = [partsById(worker), worker.nowMs()];
-  const isWanted = (parts: readonly Part[]): boolean => {
-    const [state, stateMs] = stateOfWhole(
-      parts.map(({ session }) => session),
-      nowMs,
-    );
+  const isWanted = (target: string): boolean => {
+    const sessions = all.get(idIn(target))?.map(({ session }) => session);
+    if (sessions === undefined) {
+      return false;
+    }
+    const [state, stateMs] = stateOfWhole(sessions, nowMs);
     return (
-      keyword === undefined || (states.split(",").includes(state) && Math.max(0, stateMs) >= Number(forMs))
+      isStillMeant(
+        verb === "KILL" ? "end" : "cancel",
+        target,
+        presentTarget(idIn(target), sessions, state),
+      ) &&
+      (keyword === undefined || (states.split(",").includes(state) && Math.max(0, stateMs) >= Number(forMs)))
     );
   };
   // All are chosen first, because the end of one session may wake another.
-  const chosen = [...new Set(ids.split(","))].filter((id) => all.has(id) && isWanted(all.get(id) ?? []));
+  const chosen = [...new Set(ids.split(",").filter(isWanted).map(idIn))];
   for (const id of chosen) {
     signal(all.get(id) ?? [], verb);
   }

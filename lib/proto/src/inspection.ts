@@ -10,6 +10,8 @@ const backend = z.object({
   /** When the process started, and when its transaction or its idleness began. These only identify them. */
   started: text,
   since: text,
+  /** The same for its statement. PEER(0.4): Such a node doesn't report it. */
+  stateSince: text.optional(),
   /** PostgreSQL's `backend_type`. */
   type: text,
   /** A session of Quorate's own programs. */
@@ -112,14 +114,14 @@ export const inspectionOperations = {
     }),
   ],
   relations: [z.object({ database: text.optional() }), z.array(database)],
-  /** Returns false if the session isn't there any more. `about` is for the log. */
+  /** Returns false if the session isn't there any more, or has gone on to other work. `about` is for the log. */
   signalSession: [
     z.object({
       action: z.enum(["cancel", "end"]),
       about: z.record(text, text.nullable()),
       at: z.union([
         z.object({ gateway: text, id: text }),
-        z.object({ pid: z.int(), started: text, since: text.nullable() }),
+        z.object({ pid: z.int(), started: text, since: text.nullable(), stateSince: text.optional() }),
       ]),
     }),
     z.boolean(),

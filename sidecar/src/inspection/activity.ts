@@ -15,8 +15,10 @@ const msSinceOrNull = (time: string): string => `case when ${time} is not null t
 
 export const startedSql = "extract(epoch from backend_start)::text";
 export const sinceSql = "extract(epoch from coalesce(xact_start, state_change, backend_start))::text";
+export const stateSinceSql = "extract(epoch from coalesce(state_change, backend_start))::text";
 
-const backendsSql = `select pid, ${startedSql} as started, ${sinceSql} as since, backend_type as type,
+const backendsSql = `select pid, ${startedSql} as started, ${sinceSql} as since, ${stateSinceSql} as "stateSince",
+    backend_type as type,
     coalesce(usename = any($1) or usename = 'postgres' and application_name ~ '^quorate( |$)', false) as "isOwn",
     usename::text as "user", datname::text as database, application_name as application, host(client_addr) as address,
     state, wait_event_type || ':' || wait_event as "waitEvent", query,

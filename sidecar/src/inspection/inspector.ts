@@ -10,7 +10,7 @@ import { openSession, superuserConfig } from "../checks/sessions.ts";
 import { refuse } from "../cluster/record-store.ts";
 import type { Part } from "../part.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
-import { readActivity, sinceSql, startedSql } from "./activity.ts";
+import { readActivity, sinceSql, startedSql, stateSinceSql } from "./activity.ts";
 import { isSampleDue, readSamples, type Sample, writeSamples } from "./earlier-sizes.ts";
 import { databasesSql, readRelations } from "./relations.ts";
 
@@ -202,8 +202,9 @@ export class Inspector implements Part {
     const rows = await this.#inDatabase("postgres", (sql) =>
       sql<{ done: boolean }>(
         `select pg_${action === "end" ? "terminate" : "cancel"}_backend(pid) as done from pg_stat_activity
-         where pid = $1 and ${startedSql} = $2 and ${sinceSql} = coalesce($3, ${sinceSql})`,
-        [at.pid, at.started, at.since],
+         where pid = $1 and ${startedSql} = $2 and ${sinceSql} = coalesce($3, ${sinceSql})
+           and ${stateSinceSql} = coalesce($4, ${stateSinceSql})`,
+        [at.pid, at.started, at.since, at.stateSince ?? null],
       ),
     );
     return rows[0]?.done === true;

@@ -1,6 +1,7 @@
 /** Joins what gateways and servers report into sessions as an operator thinks of them: one for each client. Pure. */
 import { createHash } from "node:crypto";
 import type { BackendReport } from "@quorate/proto/inspection.ts";
+import { targetOf } from "@quorate/proto/session-target.ts";
 import type { Gateway, GatewayRow } from "./gateways.ts";
 import type { Backend, Session, SessionState } from "./live-types.ts";
 import { type Owner, ownerKey, type Wait, waitsOf } from "./lock-waits.ts";
@@ -35,6 +36,14 @@ export const processId = ({ server, backend }: Process): string =>
 /** The id of its present transaction only. A process that may be pooled has this one, because it changes clients. */
 export const transactionId = (process: Process): string => hash(processId(process), process.backend.since);
 
+export const targetOfProcess = (id: string, { backend }: Process): string =>
+  targetOf(
+    id,
+    backend.state === "idle"
+      ? "idle"
+      : { statement: [backend.since, backend.stateSince], transaction: backend.since },
+  );
+
 const backendOf = ({ server: { shard, node }, backend: { pid, waitEvent } }: Process): Backend => ({
   shard,
   node,
@@ -59,8 +68,10 @@ function kindOf({ type, isOwn }: BackendReport): Session["kind"] {
 function ofProcess(process: Process, isPooled: boolean, mayBePooled: boolean): Unblocked {
   const { backend } = process;
   const { user, database, stateMs, transactionMs, connectedMs } = backend;
+  const id = isPooled || mayBePooled ? transactionId(process) : processId(process);
   const session: Session = {
-    id: isPooled || mayBePooled ? transactionId(process) : processId(process),
+    id,
+    target: targetOfProcess(id, process),
     kind: isPooled ? "internal" : kindOf(backend),
     gateway: null,
     address: backend.address ?? (backend.type === "client backend" ? "local" : null),
@@ -95,6 +106,7 @@ function ofClient(gateway: Gateway, row: GatewayRow, processes: readonly Process
   );
   const session: Session = {
     id: String(row["session"]),
+    target: String(row["target"] ?? row["session"]), // PEER(0.4): Such a gateway knows only ids.
     kind: "client",
     gateway: gateway.label,
     address: row["address"] === null ? null : withoutPort(String(row["address"])),
@@ -121,6 +133,7 @@ function ofPrepared(server: Server, hideNames: boolean): Unblocked[] {
   return server.prepared.map(({ gid, user, database, ageMs, xidAge }) => ({
     session: {
       id: hash(server.shard, "prepared", gid),
+      target: hash(server.shard, "prepared", gid),
       kind: "prepared",
       gateway: null,
       address: null,

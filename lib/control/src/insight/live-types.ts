@@ -38,8 +38,10 @@ export type Backend = {
 };
 
 export type Session = {
-  /** For `session cancel` and `session end`. No later session gets the same id. */
+  /** No later session gets the same id. */
   readonly id: string;
+  /** For `session cancel` and `session end`: the id with its present statement and transaction. */
+  readonly target: string;
   /** `client`: connected to a gateway. `direct`: connected to a node. `internal`: a process of Quorate or PostgreSQL. */
   readonly kind: "client" | "direct" | "autovacuum" | "prepared" | "internal";
   readonly gateway: string | null;

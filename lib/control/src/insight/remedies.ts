@@ -75,7 +75,7 @@ export const canBeSignalled = ({ kind, database }: Session): boolean =>
   kind !== "prepared" && database !== null;
 
 export function remedyFor({ session, prepared, processes }: Joined): Remedy {
-  const { id, kind, state } = session;
+  const { target, kind, state } = session;
   if (prepared?.gid.startsWith("quorate:")) {
     const advice =
       "It is part of a commit on several shards, which Quorate finishes by itself. Don't end it by hand.";
@@ -95,12 +95,12 @@ export function remedyFor({ session, prepared, processes }: Joined): Remedy {
     const advice = processes[0]?.backend.preventsWraparound
       ? "This vacuum prevents wraparound, so it starts again if you cancel it. It is better to cancel the statement that waits for it."
       : "Autovacuum normally gives way within a second. If it doesn't, cancel it.";
-    return { advice, command: `quorate session cancel ${id}` };
+    return { advice, command: `quorate session cancel ${target}` };
   }
   if (kind === "internal") {
     const advice =
       "It belongs to Quorate or PostgreSQL. If you end it, its backup, workflow or job may have to start again.";
-    return { advice, command: `quorate session end ${id}` };
+    return { advice, command: `quorate session end ${target}` };
   }
   const advice =
     state === "idle"
@@ -108,5 +108,5 @@ export function remedyFor({ session, prepared, processes }: Joined): Remedy {
       : state === "idle in transaction"
         ? "Its client has left a transaction open. Ending it rolls that transaction back."
         : "Wait for its statement, or end it, which rolls its transaction back.";
-  return { advice, command: `quorate session end ${id}` };
+  return { advice, command: `quorate session end ${target}` };
 }

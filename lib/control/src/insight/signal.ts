@@ -1,9 +1,10 @@
 /** quorate session cancel | end */
 import { sleep } from "@quorate/common";
 import { manage, type RequestOf } from "@quorate/proto/management.ts";
+import { idIn, isStillMeant } from "@quorate/proto/session-target.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { cliErrors } from "../error-codes.ts";
-import { type Joined, joinSessions, type Process, transactionId } from "./join-sessions.ts";
+import { type Joined, joinSessions, type Process, targetOfProcess, transactionId } from "./join-sessions.ts";
 import type { Session, SignalResult } from "./live-types.ts";
 import { canBeSignalled, remedyFor } from "./remedies.ts";
 import { type Snapshot, takeSnapshot } from "./snapshot.ts";
@@ -41,15 +42,24 @@ function notFound({ gaps }: Snapshot, id: string): Error {
   );
 }
 
+function movedOn(action: Request["action"], id: string): Error {
+  const work = action === "cancel" ? "statement" : "transaction";
+  return cliErrors.error(
+    "refused",
+    `session ${id} is no longer at the ${work} that was shown, so nothing was changed. Look at it again. To ${action} whatever it runs now, run "quorate session ${action} ${id}"`,
+  );
+}
+
 function signalProcess(
   request: Omit<Request, "at">,
   { server, backend }: Process,
-  onlyThisTransaction: boolean,
+  only: "statement" | "transaction" | "process",
 ) {
   const at = {
     pid: backend.pid,
     started: backend.started,
-    since: onlyThisTransaction ? backend.since : null,
+    since: only === "process" ? null : backend.since,
+    ...(only === "statement" && { stateSince: backend.stateSince }),
   };
   return manage(server.address, "signalSession", { ...request, at }, signalTimeoutMs);
 }
@@ -69,18 +79,19 @@ export async function untilGone(cluster: Shard, ids: readonly string[], by?: str
     // One session after the other, because each request takes one of the few connections that are reserved.
     for (const { session, processes } of waitedMs > graceMs ? left : []) {
       const request = { action: "end", about: aboutOf(session, by) } as const;
-      await Promise.all(processes.map((each) => signalProcess(request, each, true)));
+      await Promise.all(processes.map((each) => signalProcess(request, each, "transaction")));
     }
     await sleep(pauseMs);
   }
 }
 
-/** `by`: for the log, if the caller acts for somebody else, as the web server does. */
+/** `shown`: a target or an id. `by`: for the log, if the caller acts for somebody else, as the web server does. */
 export async function signalSession(
   cluster: Shard,
   action: Request["action"],
-  { id, by }: { readonly id: string; readonly by?: string },
+  { id: shown, by }: { readonly id: string; readonly by?: string },
 ): Promise<SignalResult> {
+  const id = idIn(shown);
   const first = await takeSnapshot(cluster);
   // In an incident, a gateway or a node may only have been slow.
   const snapshot =
@@ -94,23 +105,31 @@ export async function signalSession(
     const { advice, command } = remedyFor(found);
     throw cliErrors.error("refused", `${id} has no client that could be ended. ${advice}\n  ${command}`);
   }
+  const ofTransaction = processes.find((each) => transactionId(each) === id);
+  const present = ofTransaction === undefined ? session.target : targetOfProcess(id, ofTransaction);
+  if (!isStillMeant(action, shown, present)) {
+    throw movedOn(action, id);
+  }
   if (action === "cancel" && (session.state === "idle" || session.state === "idle in transaction")) {
-    const message = `session ${id} is ${session.state}, so it has no statement to cancel. To disconnect it, run "quorate session end ${id}"`;
+    const message = `session ${id} is ${session.state}, so it has no statement to cancel. To disconnect it, run "quorate session end ${session.target}"`;
     throw cliErrors.error("refused", message);
   }
   const request = { action, about: { ...aboutOf(session, by), id } };
   const [process] = processes as [Process];
+  // The gateway or the node checks again, because the session may have gone on since the snapshot.
+  const isAnyWork = shown === id && ofTransaction === undefined;
+  const only = action === "cancel" && shown !== id ? "statement" : "transaction";
   const isDone =
     gateway === undefined
-      ? await signalProcess(request, process, transactionId(process) === id)
+      ? await signalProcess(request, process, isAnyWork ? "process" : only)
       : await manage(
           gateway.through,
           "signalSession",
-          { ...request, at: { gateway: gateway.name, id: session.id } },
+          { ...request, at: { gateway: gateway.name, id: isAnyWork ? id : session.target } },
           signalTimeoutMs,
         );
   if (!isDone) {
-    throw notFound(snapshot, id);
+    throw isAnyWork ? notFound(snapshot, id) : movedOn(action, id);
   }
   if (action === "end" && (await untilGone(cluster, [session.id], by)).length > 0) {
     const message = `session ${id} was told to end, but still runs. It may wait for a disk or for the quorum: see "quorate status"`;

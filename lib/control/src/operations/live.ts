@@ -1,4 +1,5 @@
 /** Operations that show what is true inside the database now, and that cancel or end a session. */
+import { targetPattern } from "@quorate/proto/session-target.ts";
 import { z } from "zod";
 import { indexOrders, sessionStates, tableOrders } from "../insight/live-types.ts";
 import { optional, row } from "./row.ts";
@@ -16,7 +17,7 @@ const signalRow = (action: "cancel" | "end") =>
   row({
     scope: "either",
     input: {
-      id: z.string().regex(/^[0-9a-f]{10}$/, 'this is no id of a session: "quorate sessions" shows them'),
+      id: z.string().regex(targetPattern, 'this is no id of a session: "quorate sessions" shows them'),
       by: text,
     },
     requires: [],

@@ -89,7 +89,7 @@ export function SignalDialog({ client, request: { signal, session }, close }: Pr
   const { title, effect, done } = texts[signal];
   const send = (): void => {
     setStage({ is: "waiting" });
-    client.signal(signal, session.id).then(
+    client.signal(signal, session.target).then(
       () => setStage({ is: "done" }),
       (error) =>
         setStage({
@@ -109,7 +109,7 @@ export function SignalDialog({ client, request: { signal, session }, close }: Pr
       h("h2", { id: "signal" }, title),
       sessionView(session),
       el("p", effect),
-      el("p.muted.small", "The same as ", el("code", `quorate session ${signal} ${session.id}`)),
+      el("p.muted.small", "The same as ", el("code", `quorate session ${signal} ${session.target}`)),
       stage.is === "done" && h("p", { class: "note good", role: "status" }, done),
       stage.is === "failed" && h("p", { class: "note bad", role: "alert" }, sentence(stage.why)),
       el(
