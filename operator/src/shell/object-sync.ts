@@ -101,7 +101,12 @@ export class ObjectSync {
           !("passwordSecret" in role) ||
           done[`role ${role.name}`] === passwordPrint(keys, role.name, password);
         if (isDue) {
-          await keepAccount(owned, spec, { username: role.name, password, authority });
+          await keepAccount(owned, spec, {
+            username: role.name,
+            password,
+            authority,
+            certificate: shown?.["tls.crt"],
+          });
         }
         passwords.set(role.name, password);
       });

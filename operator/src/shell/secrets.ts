@@ -1,5 +1,7 @@
 /** The secrets that gateways and applications use. */
+
 import { randomBytes, X509Certificate } from "node:crypto";
+import { isIPv4 } from "node:net";
 import { type Authority, certify, newKey } from "@quorate/common";
 import { bindPasswordFile } from "@quorate/config/logins-config.ts";
 import { isCertificateGood } from "@quorate/config/machine-files.ts";
@@ -177,19 +179,30 @@ export type Account = {
   readonly username: string;
   readonly password: string;
   readonly authority: string | undefined;
+  /** The one that the gateways show. */
+  readonly certificate: string | undefined;
 };
+
+/** A certificate from elsewhere may lack the Service's names, and a client that verifies it needs one that it has. */
+function certifiedHost({ owner }: OwnedObjects, spec: ClusterSpec, certificate: string | undefined): string {
+  const shown = certificate === undefined ? undefined : new X509Certificate(certificate);
+  const isCovered = (name: string): boolean =>
+    !/[*:]/.test(name) && (isIPv4(name) ? shown?.checkIP(name) : shown?.checkHost(name)) !== undefined;
+  return clientNames(owner, spec).find(isCovered) ?? serviceHost(owner);
+}
 
 /** All that an application needs to connect. */
 export async function keepAccount(
   owned: OwnedObjects,
   spec: ClusterSpec,
-  { username, password, authority }: Account,
+  { username, password, authority, certificate }: Account,
 ): Promise<void> {
   const dbname =
     (username !== "app" && spec.databases.find(({ owner }) => owner === username)?.name) || "app";
   const host = serviceHost(owned.owner);
+  const uriHost = spec.tls.required ? certifiedHost(owned, spec, certificate) : host;
   const uriAt = (port: number): string =>
-    `postgresql://${username}:${encodeURIComponent(password)}@${host}:${port}/${dbname}${spec.tls.required ? "?sslmode=require" : ""}`;
+    `postgresql://${username}:${encodeURIComponent(password)}@${uriHost}:${port}/${dbname}${spec.tls.required ? "?sslmode=verify-full" : ""}`;
   const texts = {
     username,
     password,
