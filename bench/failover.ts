@@ -157,7 +157,7 @@ async function run(options: Options): Promise<void> {
   try {
     const cluster = await TestCluster.start(
       { teardown: (clean) => cleanups.push(clean) },
-      { nodes: options.nodes, asMachines: true, backup: true },
+      { nodes: options.nodes, asMachines: true, backup: true, settings: { allow_alter_system: "on" } },
     );
     await cluster.waitUntilWhole();
     await createAppendLog(cluster);

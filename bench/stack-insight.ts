@@ -133,6 +133,7 @@ function checkSwitch(samples: readonly Sample[], load: InsightLoad, atGateways: 
 
 /** Returns the tables in Markdown. */
 export async function compareInsight(stage: InsightStage, loads: readonly InsightLoad[]): Promise<string> {
+  await command(stage.side.cluster, ["cluster", "set", "allow_alter_system=on"]);
   const leadership = await stage.side.leadership();
   const changes: string[][] = [];
   const amounts: string[][] = [];

@@ -27,6 +27,7 @@ async function backUpWithLag(
 ): Promise<string> {
   // A spread checkpoint takes 100 ms for each dirty page, so it lasts as long as a fast one of a large database.
   writeFileSync(conf, readFileSync(conf, "utf8").replace("start-fast=y", "start-fast=n"));
+  t.equal((await quorate("cluster", "set", "allow_alter_system=on", "--dir", dir)).code, 0);
   await leader("create table notes (n int)");
   await leader("checkpoint");
   for (const follower of followers) {

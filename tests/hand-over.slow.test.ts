@@ -6,7 +6,11 @@ import { quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t from "tap";
 
-const cluster = await TestCluster.start(t, { asMachines: false, nodes: 3 });
+const cluster = await TestCluster.start(t, {
+  asMachines: false,
+  nodes: 3,
+  settings: { allow_alter_system: "on" },
+});
 await cluster.waitUntilWhole();
 
 const run = (...words: string[]) => quorate(...words, "--dir", cluster.dir);

@@ -12,7 +12,7 @@ import pg from "pg";
 import t from "tap";
 
 const timeoutMs = 120_000;
-const cluster = await TestCluster.start(t);
+const cluster = await TestCluster.start(t, { settings: { allow_alter_system: "on" } });
 const leader = await cluster.leader();
 const [url = ""] = cluster.gatewayUrls;
 const sql = (text: string) => withClient(url, (client) => client.query(text));

@@ -7,7 +7,10 @@ import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
 
-const cluster = await TestCluster.start(t, { asMachines: false, settings: { max_connections: "80" } });
+const cluster = await TestCluster.start(t, {
+  asMachines: false,
+  settings: { max_connections: "80", allow_alter_system: "on" },
+});
 
 const ask = (id: string, sql: string, database = "postgres"): Promise<string> =>
   withClient({ ...cluster.superuser(id), database }, async (client) => {

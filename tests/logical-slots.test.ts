@@ -148,7 +148,11 @@ t.test("a logical slot outlives a kill and a switchover", async (t) => {
 });
 
 t.test("a follower without a copy of the slot is passed over", async (t) => {
-  const cluster = await TestCluster.start(t, { asMachines: false, nodes: 3 });
+  const cluster = await TestCluster.start(t, {
+    asMachines: false,
+    nodes: 3,
+    settings: { allow_alter_system: "on" },
+  });
   const leader = await cluster.leader();
   const sql = (id: string, text: string) =>
     withClient(cluster.superuser(id), async (client) => (await client.query(text)).rows);

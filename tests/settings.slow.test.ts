@@ -88,11 +88,14 @@ t.test("wrong settings are refused, taken back, or repaired", async (test) => {
   await test.test("a value that a node doesn't show is no success", async (sub) => {
     const alter = (how: string) =>
       withClient(cluster.superuser("n2"), (client) => client.query(`alter system ${how}`));
+    await sub.rejects(alter("set temp_buffers = '9MB'"), { code: "0A000" }, "ALTER SYSTEM is off");
+    sub.equal((await set("allow_alter_system=on")).code, 0);
     await alter("set temp_buffers = '9MB'");
     const run = await set("temp_buffers=10MB");
     sub.equal(run.code, 1);
     sub.match(run.stderr, /ALTER SYSTEM has set temp_buffers on n2/);
     await alter("reset temp_buffers");
+    sub.equal((await set("--unset", "allow_alter_system")).code, 0);
   });
 
   await test.test(

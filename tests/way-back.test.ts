@@ -6,7 +6,7 @@ import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import pg from "pg";
 import t from "tap";
 
-const cluster = await TestCluster.start(t);
+const cluster = await TestCluster.start(t, { settings: { allow_alter_system: "on" } });
 const patienceMs = 120_000;
 
 const sql = (id: string, text: string) => withClient(cluster.superuser(id), (client) => client.query(text));

@@ -33,6 +33,7 @@ t.test("settings: an operator's come through, safety's don't change", async (t) 
   t.match(conf, /^shared_buffers = '1GB'$/m);
   t.match(conf, /^my\.quote = 'it''s'$/m);
   t.match(conf, /^track_io_timing = 'on'$/m);
+  t.match(conf, /^allow_alter_system = 'off'$/m, "a failover would undo ALTER SYSTEM");
   const conf2 = quorateConf(config({ shared_preload_libraries: "pg_stat_statements, quorate" }), paths);
   t.match(conf2, /^shared_preload_libraries = 'quorate,pg_stat_statements'$/m);
   const args = postgresArguments(config(), paths);

@@ -18,5 +18,8 @@ await t.test("it stays through a suspension, reaches a branch, and no other data
   test.same(await query(shop, tinyAnswerSql), [110]);
   test.same(await query(await run("branch shop try"), tinyAnswerSql), [110]);
   await test.rejects(query(await run("fleet create other"), "create extension tiny"), /is not available/);
-  await test.rejects(query(shop, "alter system set quorate_extensions.bundles = 'x'"), /permission denied/);
+  await test.rejects(
+    query(shop, "alter system set quorate_extensions.bundles = 'x'"),
+    /ALTER SYSTEM is not allowed/,
+  );
 });

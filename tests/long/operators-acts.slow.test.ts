@@ -38,7 +38,7 @@ const cluster = await TestCluster.start(t, {
   asMachines: false,
   backup: true,
   gateway: true,
-  settings: { max_prepared_transactions: "5" },
+  settings: { max_prepared_transactions: "5", allow_alter_system: "on" },
 });
 await cluster.down();
 await quorate("certs", "init", "--dir", cluster.dir);

@@ -29,6 +29,8 @@ export const defaultSettings: Settings = {
   vacuum_buffer_usage_limit: "16MB",
   // After a crash: one call instead of one per file. A rejoin may not take seconds for that.
   recovery_init_sync_method: "syncfs",
+  // It would change one node only, and the next failover would undo that.
+  allow_alter_system: false,
   password_encryption: "scram-sha-256",
   logging_collector: false,
   log_destination: "stderr",

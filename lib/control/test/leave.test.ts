@@ -34,6 +34,7 @@ archive_command = '/node/backup/pgbackrest-archive-push %p'
 ssl_key_file = '/node/run/tls/key.pem'
 quorate.node_id = 'n1'
 quorate_disk.min_free = '5'
+allow_alter_system = 'off'
 shared_preload_libraries = 'quorate,pg_cron'
 include_if_exists 'quorate-leader.conf'
 `;

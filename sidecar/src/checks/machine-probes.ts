@@ -86,7 +86,7 @@ export async function preloadLibraries(facts: Facts): Promise<Failure | null> {
       if (reason !== null) {
         return {
           reason: `users' logins fail because of ${setting.name}: ${reason}`,
-          mend: `Install ${name} on ${node}, or RESET ${setting.name} where it was set: by ALTER SYSTEM, ALTER DATABASE or ALTER ROLE.`,
+          mend: `Install ${name} on ${node}, or reset ${setting.name} where it was set: in postgresql.auto.conf, or by ALTER DATABASE or ALTER ROLE.`,
         };
       }
     }

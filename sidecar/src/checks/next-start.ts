@@ -117,7 +117,7 @@ export async function nextStart(facts: Facts): Promise<Failure | null> {
   }
   return {
     reason: `its Postgres couldn't start again: ${reason}`,
-    mend: `On ${facts.status.node}, undo the change: ALTER SYSTEM RESET, or edit ${join(facts.paths.data, "postgresql.conf")}. Use "quorate cluster set" for settings.`,
+    mend: `On ${facts.status.node}, undo the change in ${join(facts.paths.data, "postgresql.conf")} or in postgresql.auto.conf beside it. Use "quorate cluster set" for settings.`,
     isSure: true,
   };
 }

@@ -72,7 +72,7 @@ export async function replayDelay({ once, status }: Facts): Promise<Failure | nu
     ? null
     : {
         reason: `recovery_min_apply_delay keeps its data ${Math.round(delayMs / 1_000)} s behind`,
-        mend: `Run "quorate cluster set --unset recovery_min_apply_delay", or as the superuser on ${status.node}: ALTER SYSTEM RESET recovery_min_apply_delay; SELECT pg_reload_conf();`,
+        mend: `Run "quorate cluster set --unset recovery_min_apply_delay", or remove it from postgresql.auto.conf on ${status.node}, and run there as the superuser: SELECT pg_reload_conf();`,
       };
 }
 

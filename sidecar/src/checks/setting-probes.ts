@@ -89,11 +89,10 @@ export async function settings({ once, status: { node } }: Facts): Promise<Failu
   for (const { name, holds, so, stops } of harms) {
     const { file, value } = lines.findLast((line) => line.name === name) ?? {};
     if (typeof file === "string" && !isOwn(file) && holds(value ?? "", configuration)) {
-      const undo = file.endsWith(".auto.conf") ? `ALTER SYSTEM RESET ${name};` : "remove that line, then";
       return {
         // The value is left out, because it may hold a password.
         reason: `${basename(file)} sets ${name}, so ${so}`,
-        mend: `As the superuser on ${node}: ${undo} SELECT pg_reload_conf();`,
+        mend: `As the superuser on ${node}: remove that line, then SELECT pg_reload_conf();`,
         stops,
       };
     }

@@ -192,7 +192,7 @@ export async function showSettings(
   return rows.map(({ name, value, pending, error, altered }) => {
     if (altered === true) {
       throw refuse(
-        `ALTER SYSTEM has set ${name} on ${config.node.id}: run "ALTER SYSTEM RESET ${name}" there`,
+        `ALTER SYSTEM has set ${name} on ${config.node.id}: remove it from postgresql.auto.conf there`,
       );
     }
     if (error !== null && pending !== true) {

@@ -5,9 +5,9 @@ import { libraryNames, moduleName } from "@quorate/config/paused-libraries.ts";
 import { defaultSettings, type Settings } from "@quorate/config/postgres-settings.ts";
 import { quoteConfigValue } from "@quorate/wire/quote.ts";
 
-/** These name the node's own files, addresses, archive or leader. The sidecar has overridden most of them anyway. */
+/** These name the node's own files, addresses, archive or leader, or only make sense in a cluster. The sidecar has overridden most of them anyway. */
 const ofNode =
-  /^(quorate\w*\.|ssl$|ssl_(ca|cert|key|crl)_|archive_|primary_|restore_command$|recovery_(target|min|end)|(hba|ident|external_pid)_file$|(data_directory|listen_addresses|port|unix_socket_\w+|shared_preload_libraries|synchronous_standby_names|restart_after_crash|sync_replication_slots|fsync|full_page_writes)$)/;
+  /^(quorate\w*\.|ssl$|ssl_(ca|cert|key|crl)_|archive_|primary_|restore_command$|recovery_(target|min|end)|(hba|ident|external_pid)_file$|(allow_alter_system|data_directory|listen_addresses|port|unix_socket_\w+|shared_preload_libraries|synchronous_standby_names|restart_after_crash|sync_replication_slots|fsync|full_page_writes)$)/;
 
 /** Our defaults for these would disconnect slow clients, which only the extension prevents. */
 const needExtension = ["wal_sender_timeout", "tcp_user_timeout"];

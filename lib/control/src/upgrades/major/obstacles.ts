@@ -27,7 +27,7 @@ const ofCluster: readonly Question[] = [
   {
     sql: "select name from pg_file_settings where sourcefile like '%.auto.conf' and name !~ '^primary_'",
     text: "Settings of ALTER SYSTEM aren't copied",
-    mend: 'Run ALTER SYSTEM RESET, and use "quorate cluster set".',
+    mend: 'Remove them from postgresql.auto.conf on each node, and use "quorate cluster set".',
   },
 ];
 
