@@ -266,6 +266,10 @@ t.test("the port for reads", async (test) => {
     .query("insert into steps values (-1)")
     .catch((error: { code?: string }) => error.code);
   test.equal(refused, "25006");
+  await standStill(await followers(), async () => {
+    const n = await step();
+    test.equal((await look(reader)).n, n, "a read is never stale by default");
+  });
   const psql = async (attributes: string): Promise<string> => {
     const ports = [url, readUrl].map((each) => new URL(each).port).join(",");
     const { username, password, pathname } = new URL(url);

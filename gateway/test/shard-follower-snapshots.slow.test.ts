@@ -30,7 +30,11 @@ const [home, lagging] = [servers[0] as Server, followers[0] as Server];
 
 async function gatewayWith(waitMs: number, followed = [0, 1]) {
   const listen = { host: "127.0.0.1", port: 0, readPort: 0 };
-  const gateway = await startTestGateway(addresses.server, { ...addresses, listen, reads: { waitMs } });
+  const gateway = await startTestGateway(addresses.server, {
+    ...addresses,
+    listen,
+    reads: { waitMs, portLevel: "eventual" },
+  });
   t.teardown(() => gateway.close());
   const { worker } = gateway;
   for (const [at, { shared }] of [worker, ...(worker.shards?.others ?? [])].entries()) {

@@ -191,7 +191,7 @@ export const gatewayConfigSchema = z.strictObject({
       /** How long a read waits for a follower: for a connection, and for what the session has seen. */
       waitMs: ms.default(300),
       /** For sessions on listen.readPort that have chosen no level. */
-      portLevel: z.enum(["eventual", "current"]).default("eventual"),
+      portLevel: z.enum(["eventual", "current"]).default("current"),
       /** Followers that lag by more are not read. */
       mostLagBytes: z
         .int()
