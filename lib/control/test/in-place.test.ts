@@ -5,9 +5,9 @@ import { test } from "tap";
 import { programsForBackup } from "../src/upgrades/installation.ts";
 import { judgeVersions } from "../src/upgrades/major/check.ts";
 
-test("all nodes need the same new version, and stored text search gets a warning", async (t) => {
-  t.match(judgeVersions("17.12", ["18.7", "18.6"]), [{ level: "blocks" }]);
-  t.match(judgeVersions("17.12", ["18.6", "18.6"]), [{ level: "warns", topic: "text search" }]);
+test("all nodes need the same new version", async (t) => {
+  t.match(judgeVersions(["18.7", "18.6"]), [{ level: "blocks" }]);
+  t.same(judgeVersions(["18.6", "18.6"]), []);
 });
 
 test("a backup is restored with the programs of its version", async (t) => {

@@ -6,12 +6,14 @@ import type { Finding } from "@quorate/config/import-spec.ts";
 import { compareSqlVersions, ownExtensions } from "@quorate/config/sql-versions.ts";
 import { manage, type ReplyOf } from "@quorate/proto/management.ts";
 import { type Deployment, programsOf } from "../../deployment/deployment.ts";
-import { askLeader as askSidecar, grpcAddress } from "../../deployment/observe.ts";
+import { askLeader as askSidecar, grpcAddress, leaderNode } from "../../deployment/observe.ts";
+import { withSocketOf } from "../../deployment/superuser.ts";
 import { cliErrors } from "../../error-codes.ts";
 import { bundlesForMajor, type NextBundles } from "../../extensions/next-major.ts";
 import { say } from "../../report.ts";
 import { securityWarning, securityWarnings } from "../../status/postgres-security.ts";
 import { askHome, askLeader } from "../../workflows/records.ts";
+import { findStaleVectors } from "./text-search.ts";
 
 export type MajorOptions = { readonly major: number; readonly binDir?: string; readonly dryRun?: boolean };
 
@@ -67,14 +69,12 @@ export function judgeNeeds(needs: readonly Need[], programs: Programs, major: nu
 }
 
 /** Pure. `to`: of each node. Minor versions differ in whether they know column versions, and only the leader's is asked. */
-export function judgeVersions(from: string, to: readonly string[]): Finding[] {
+export function judgeVersions(to: readonly string[]): Finding[] {
   if (new Set(to).size > 1) {
     const text = `The new PostgreSQL differs between the nodes: ${to.join(", ")}.`;
     return [{ level: "blocks", topic: "versions", text, mend: ["Install the same version on every node."] }];
   }
-  const text = "Text search of PostgreSQL 18 also lowers letters outside ASCII.";
-  const mend = ["If you store tsvector values, compute them again afterwards (docs/upgrade-in-place.md)."];
-  return from.startsWith("17.") ? [{ level: "warns", topic: "text search", text, mend }] : [];
+  return [];
 }
 
 /** Pure. */
@@ -150,8 +150,13 @@ export async function checkMajor(cluster: Deployment, options: MajorOptions) {
   );
   const programs = await findPrograms(cluster, options);
   const needs = await askLeader<Need>(cluster, settingNeedsSql);
+  const staleVectors: Finding[] = [];
+  const leader = await leaderNode(cluster);
   for (const database of databases) {
     needs.push(...(await askHome<Need>(cluster, database, databaseNeedsSql)));
+    if (from.startsWith("17.")) {
+      staleVectors.push(...(await withSocketOf(leader, (server) => findStaleVectors(server, database))));
+    }
   }
   const versions = [...programs.values()].map(({ version }) => version);
   const { bundles, contents, findings: ofBundles } = await nextBundles(cluster, options);
@@ -161,7 +166,8 @@ export async function checkMajor(cluster: Deployment, options: MajorOptions) {
     ...(ofBundles.some(({ level }) => level === "blocks")
       ? []
       : judgeNeeds(needs, withBundleContents(programs, contents), options.major)),
-    ...judgeVersions(from, versions),
+    ...judgeVersions(versions),
+    ...staleVectors,
     ...judgeSecurity(from, versions),
   ];
   return { from, databases, programs, bundles, findings };
