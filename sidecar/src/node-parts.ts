@@ -109,6 +109,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
 
   const twin = new Twin(await readState(config.dir), {
     config: () => loadNodeConfig(file),
+    leads: () => status().state === "leader",
     retire: async () => {
       node.watchers.end();
       await list.end("retire");

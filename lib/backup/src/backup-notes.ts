@@ -34,6 +34,8 @@ const schemas = {
   broken: z.string(),
   /** How far the verification of the repository has come. The newest of these counts. */
   verified: verifiedSchema,
+  /** An online major upgrade has replaced the cluster. This is the stanza of the new one. */
+  supersededBy: z.string(),
 } as const;
 
 export type BadFile = z.infer<typeof badFileSchema>;

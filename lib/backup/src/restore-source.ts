@@ -14,6 +14,7 @@ import {
   type RestorePlan,
   type RunningCluster,
 } from "./restore-plan.ts";
+import { refuseSuperseded } from "./superseded.ts";
 import { defaultSegmentBytes, lsnOf, type Timeline, timelineOf } from "./wal-archive.ts";
 
 export type RestoreSource = {
@@ -65,6 +66,9 @@ export async function lookForRestore(
   running?: RunningCluster,
 ): Promise<RestoreSource> {
   const all = await pgbackrest.info();
+  if (label === undefined && (target.kind === "latest" || target.kind === "standby")) {
+    refuseSuperseded(all);
+  }
   const former = all.kind === "ok" ? (all.former ?? []) : [];
   const info = all.kind === "ok" ? { ...all, ...generationFor(all, former, target, label) } : all;
   const lastBefore = former.at(-1)?.backups.findLast(({ damaged }) => !damaged);

@@ -14,6 +14,7 @@ import { Pgbackrest } from "../src/pgbackrest.ts";
 import { backupPaths } from "../src/pgbackrest-conf.ts";
 import { allBackups } from "../src/repository-info.ts";
 import { lookForRestore } from "../src/restore-data.ts";
+import { markSuperseded } from "../src/superseded.ts";
 
 test("a database whose name makes the manifest unreadable", async (t) => {
   const server = await StockServer.prepare(t, await stockBin("patched"));
@@ -67,4 +68,14 @@ test("a database whose name makes the manifest unreadable", async (t) => {
   await server.column('alter database "two\nlines" rename to one_line', "postgres");
   t.match((await backUp()).run, { ok: true, message: /3 expired/ });
   t.same(await states(), ["sound"]);
+
+  await t.test("after an online upgrade, the old cluster is restored only on request", async (t) => {
+    const [{ label = "" } = {}] = await listed();
+    await markSuperseded(pgbackrest, "main-pg18");
+    await t.rejects(lookForRestore(pgbackrest, { kind: "latest" }), {
+      code: "nothing_to_restore",
+      message: new RegExp(`"stanza": "main-pg18".*--backup-set ${label}`),
+    });
+    t.equal((await lookForRestore(pgbackrest, { kind: "latest" }, label)).plan.backup.label, label);
+  });
 });

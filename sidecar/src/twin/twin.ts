@@ -11,12 +11,14 @@ import { mayFollow, type TwinStage, type TwinState, twinConfig, twinDir } from "
 import type { RequestOf } from "@quorate/proto/management.ts";
 import { refuse } from "../cluster/record-store.ts";
 import { killLeftovers } from "../postgres-process.ts";
+import { supersedeBackups } from "./old-backups.ts";
 import { checkTwin } from "./twin-check.ts";
 import { makeTwinFiles, stateFile, writeState } from "./twin-files.ts";
 
 export type TwinOptions = {
   /** Returns the node's configuration as its file has it now. */
   readonly config: () => SidecarConfig;
+  readonly leads: () => boolean;
   /** Stops all of the old node but its gateway. */
   readonly retire: () => Promise<void>;
   readonly restart: () => void;
@@ -91,7 +93,12 @@ export class Twin {
       }
       await this.#put({ ...state, stage });
       if (stage.name === "retired" && state.stage.name !== "retired") {
-        await this.#options.retire();
+        const { config, leads, retire, logger } = this.#options;
+        const wasLeader = leads();
+        await retire();
+        if (wasLeader) {
+          await supersedeBackups(config(), state.plan, logger);
+        }
       } else if (stage.name === "moving") {
         setImmediate(this.#options.restart);
       }
