@@ -14,7 +14,7 @@ import {
   releasesFor,
 } from "@quorate/config/programs/bundles/catalogue.ts";
 import { filesBelow } from "@quorate/config/programs/bundles/contents.ts";
-import { makeBundle, shippedBundle, warningsAbout } from "@quorate/config/programs/bundles/make.ts";
+import { makeBundle, shippedBundle } from "@quorate/config/programs/bundles/make.ts";
 import { ensureExtensionSource } from "@quorate/config/programs/bundles/sources.ts";
 import { sha256Of } from "@quorate/config/programs/postgres/source.ts";
 import { silent } from "@quorate/config/programs/progress.ts";
@@ -232,10 +232,12 @@ t.test("a bundle file", async (t) => {
   await t.rejects(bundleOf(cut), /Download or copy it again/);
 });
 
-t.test("the warning about an old version names a way without a compiler", async (t) => {
-  const entry = findInCatalogue("pgvector") as CatalogueEntry;
-  const warnings = entry.releases.flatMap((release) => warningsAbout(entry, release, major));
-  t.match(warnings, [/known faults.*needs a compiler.*on another machine/]);
+t.test("no extension falls back to a version with known security faults", async (t) => {
+  for (const [name, firstSafe] of Object.entries({ pgvector: "0.8.7", pg_partman: "5.5.0" })) {
+    for (const { version } of (findInCatalogue(name) as CatalogueEntry).releases) {
+      t.ok(version.localeCompare(firstSafe, "en", { numeric: true }) >= 0, `${name} ${version}`);
+    }
+  }
 });
 
 t.test("names", async (t) => {
@@ -295,8 +297,7 @@ t.test("a source must have the pinned checksum", async (t) => {
     sha256: await sha256Of(path.join(folder, file)),
     debian: `h/hello/hello_${version}.orig.tar.gz`,
   });
-  const warning = "hello 1 has known faults.";
-  const releases = [await release("2", "v2.tar.gz"), { ...(await release("1", "any name.tgz")), warning }];
+  const releases = [await release("2", "v2.tar.gz"), await release("1", "any name.tgz")];
   const entry = { ...catalogue[0], name: "hello", releases } as CatalogueEntry;
   const found = async () => (await ensureExtensionSource(entry, major, silent)).release.version;
   // Without apt-get on the path there is no mirror to ask.
@@ -317,5 +318,4 @@ t.test("a source must have the pinned checksum", async (t) => {
     code: "no_extension_source",
     message: `hello_2.orig.tar.gz (sha256 ${releases[0]?.sha256})`,
   });
-  await t.rejects(found(), { message: warning }, "whoever is asked to get a faulty release is told so");
 });

@@ -11,7 +11,7 @@ import { gzipSync } from "node:zlib";
 import { commonErrors, messageOf, run } from "@quorate/common";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { catalogue } from "@quorate/config/programs/bundles/catalogue.ts";
-import { type Bundle, warningsAbout } from "@quorate/config/programs/bundles/make.ts";
+import type { Bundle } from "@quorate/config/programs/bundles/make.ts";
 import { silent } from "@quorate/config/programs/progress.ts";
 import {
   archivedPostgres,
@@ -399,24 +399,14 @@ test("the known faults of a release name the PostgreSQL that lacks security fixe
   );
 });
 
-test("the reason for leaving out an extension says how a cluster gets it for the first time", async (t) => {
-  const warnings = catalogue
-    .filter(({ name }) => name === "pgvector")
-    .flatMap((entry) => entry.releases.flatMap((release) => warningsAbout(entry, release, 18)));
-  t.match(warnings, [/"quorate extension add" if the cluster doesn't have pgvector yet/]);
-});
-
-test("a verified release has every small extension, or says which one it lacks for its known faults", async (t) => {
-  const place = makePlace(t);
-  const added = async (isVerified: boolean, pgvector: "good" | "faulty" | "missing") => {
+test("a verified release has every small extension", async (t) => {
+  const added = async (isVerified: boolean, pgvector: "good" | "missing") => {
     const build = async ([name = ""]: readonly string[]) => {
       const state = name === "pgvector" ? pgvector : "good";
       if (state === "missing") {
         throw commonErrors.error("no_extension_source", "No source was found.");
       }
-      const warnings: readonly string[] = state === "faulty" ? ["It has a hole."] : [];
-      writeFiles(place, { [name]: "" });
-      return [{ file: path.join(place, name), manifest: { version: "1", major: 18, warnings } } as Bundle];
+      return [{ manifest: { version: "1", major: 18 } } as Bundle];
     };
     const options = { prefix: "unused", progress: silent };
     const { components, omissions } = await addExtensions("unused", isVerified, options, build);
@@ -425,10 +415,7 @@ test("a verified release has every small extension, or says which one it lacks f
   const all = await added(true, "good");
   t.ok(all.names.includes("pgvector"));
   const names = all.names.filter((name) => name !== "pgvector");
-  t.same(await added(true, "faulty"), { names, omissions: ["pgvector is left out. It has a hole."] });
-  t.notOk(fs.existsSync(path.join(place, "pgvector")), "its bundle is gone");
   await t.rejects(added(true, "missing"), { code: "no_extension_source" });
-  t.same(await added(false, "faulty"), all);
   t.same(await added(false, "missing"), { names, omissions: ["pgvector is left out. No source was found."] });
 });
 

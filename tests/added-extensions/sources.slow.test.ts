@@ -66,8 +66,4 @@ await t.test("a prebuilt bundle, a .deb and a bundle file", async (test) => {
     code: 1,
     stderr: /has no prebuilt postgis/,
   });
-  test.match(await on.run(1, "extension add pgvector --prebuilt"), {
-    code: 1,
-    stderr: /has no prebuilt pgvector.*pgvector 0\.8\.0 has known faults/,
-  });
 });

@@ -1,5 +1,4 @@
 /** The bundles that a release ships, so that `quorate extension add` needs no compiler for them. */
-import { rm } from "node:fs/promises";
 import path from "node:path";
 import { codeOf, messageOf } from "@quorate/common";
 import { type BundleOptions, shippedBundle } from "@quorate/config/programs/bundles/make.ts";
@@ -42,8 +41,8 @@ function identityOf(name: string, version: string): Pick<Component, "license" | 
 }
 
 /**
- * They are built for `options.prefix`, and go into its copy, `target`. A verified release leaves out a version with known
- * faults, and says so. It fails if a source can't be had at all, because one failed download would otherwise change what
+ * They are built for `options.prefix`, and go into its copy, `target`. A verified release
+ * fails if a source can't be had at all, because one failed download would otherwise change what
  * it contains.
  */
 export async function addExtensions(
@@ -68,21 +67,12 @@ export async function addExtensions(
         return [];
       },
     );
-    for (const { file, manifest } of bundles) {
-      const { version, major, warnings } = manifest;
-      if (isVerified && warnings.length > 0) {
-        await rm(file);
-        leaveOut(name, warnings.join(" "));
-        continue;
-      }
-      for (const warning of warnings) {
-        options.progress(`warning: ${warning}`);
-      }
+    for (const { manifest } of bundles) {
+      const { version, major } = manifest;
       components.push({
         name: `${name} (for PostgreSQL ${major})`,
         version,
         ...identityOf(name, version),
-        ...(warnings.length > 0 && { warnings }),
       });
     }
   }

@@ -129,12 +129,8 @@ export async function bringToLeader(
     return open(address, shipped, source);
   }
   if (prebuilt) {
-    // A release leaves out a version with known faults, and this advice must not lead the user back to that version.
-    const faults = findInCatalogue(source)?.releases.flatMap(({ warning }) => warning ?? []) ?? [];
-    const caution =
-      faults.length === 0 ? "" : `. Make sure that you get a recent version. ${faults.join(" ")}`;
     throw bad(
-      `the nodes' installation has no prebuilt ${source} for PostgreSQL ${major}. Add it from a machine that can compile it, or from a .deb or a bundle file (docs/extensions.md)${caution}`,
+      `the nodes' installation has no prebuilt ${source} for PostgreSQL ${major}. Add it from a machine that can compile it, or from a .deb or a bundle file (docs/extensions.md)`,
     );
   }
   const file = await makeFile(source, programs);

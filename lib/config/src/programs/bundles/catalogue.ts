@@ -15,8 +15,6 @@ export type CatalogueRelease = {
   readonly upstream?: string;
   /** By major version: what must be changed so that it compiles. */
   readonly edits?: Readonly<Record<number, readonly Edit[]>>;
-  /** Known faults, of which an operator is told. */
-  readonly warning?: string;
 };
 
 export type CatalogueEntry = {
@@ -34,7 +32,7 @@ export type CatalogueEntry = {
   readonly createAsApp?: string;
   /** What doesn't work in a sharded database. An operator who adds it to such a cluster is told. */
   readonly limitWithShards?: string;
-  /** The best first. A later one is used only if no earlier one can be had. */
+  /** The best first. A later one is used only if no earlier one can be had. None may have a known security fault. */
   readonly releases: readonly CatalogueRelease[];
   /** For a source that has a `configure` script: its options, and the Debian packages that the build needs. */
   readonly configure?: { readonly options: readonly string[]; readonly packages: readonly string[] };
@@ -61,26 +59,6 @@ export const catalogue: readonly CatalogueEntry[] = [
         sha256: "b028949dce65a39818cf2bccd64c0a2abc68262a2079f598b161de9c82c9510e",
         debian: "p/pgvector/pgvector_0.8.7.orig.tar.gz",
         upstream: github("pgvector/pgvector", "v0.8.7"),
-      },
-      {
-        version: "0.8.0",
-        sha256: "867a2c328d4928a5a9d6f052cd3bc78c7d60228a9b914ad32aa3db88e9de27b0",
-        debian: "p/pgvector/pgvector_0.8.0.orig.tar.gz",
-        upstream: github("pgvector/pgvector", "v0.8.0"),
-        edits: {
-          18: [
-            { file: "src/hnswvacuum.c", from: "vacuum_delay_point()", to: "vacuum_delay_point(false)" },
-            { file: "src/ivfvacuum.c", from: "vacuum_delay_point()", to: "vacuum_delay_point(false)" },
-            {
-              file: "src/ivfbuild.c",
-              from: "buildstate->tupdesc->attrs[0].",
-              to: "TupleDescAttr(buildstate->tupdesc, 0)->",
-            },
-          ],
-        },
-        warning:
-          "pgvector 0.8.0 has known faults. A user who may build an HNSW index can read other tables' data or crash " +
-          "the server (CVE-2026-3172), and VACUUM during many inserts can damage an HNSW index.",
       },
     ],
   },
@@ -161,15 +139,6 @@ export const catalogue: readonly CatalogueEntry[] = [
         version: "5.5.0",
         sha256: "c68287705dcb17aaaecfcb50e5057392eb91d150f9719d02d3a38e23437778a3",
         debian: "p/pg-partman/pg-partman_5.5.0.orig.tar.gz",
-      },
-      {
-        version: "5.2.4",
-        sha256: "462464d83389ef20256b982960646a1572341c0beb09eeff32b4a69f04e31b76",
-        debian: "p/pg-partman/pg-partman_5.2.4.orig.tar.gz",
-        upstream: github("pgpartman/pg_partman", "v5.2.4"),
-        warning:
-          "pg_partman 5.2.4 has known faults. A user who may change its configuration can run SQL as the role " +
-          "that runs the maintenance (CVE-2026-61781 and others), so don't let a superuser run it.",
       },
     ],
   },

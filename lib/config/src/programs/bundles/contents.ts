@@ -154,7 +154,6 @@ export type Known = Pick<BundleManifest, "major" | "builtFor" | "origin"> & {
   readonly entry?: CatalogueEntry;
   readonly version?: string;
   readonly systemPackages?: readonly string[];
-  readonly warnings?: readonly string[];
   /** Libraries that it finds in the installation. */
   readonly ownLibraries?: readonly string[];
 };
@@ -213,7 +212,7 @@ export async function describe(tree: string, known: Known): Promise<BundleManife
     programs: (await filesBelow(path.join(tree, "bin"))).filter((name) => !name.includes("/")),
     preload: entry?.preload.filter((name) => modules.includes(name)) ?? [],
     settings: entry?.settings ?? {},
-    warnings: known.warnings ?? [],
+    warnings: [],
     origin: known.origin,
   });
   if (!parsed.success) {

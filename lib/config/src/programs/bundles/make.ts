@@ -17,13 +17,7 @@ import { cacheRoot, makeCacheDirectory, withLock } from "../cache.ts";
 import { sha256Of } from "../postgres/source.ts";
 import { type Progress, silent } from "../progress.ts";
 import { pack, unpack } from "./archive.ts";
-import {
-  type CatalogueEntry,
-  type CatalogueRelease,
-  catalogue,
-  findInCatalogue,
-  releasesFor,
-} from "./catalogue.ts";
+import { type CatalogueEntry, catalogue, findInCatalogue, releasesFor } from "./catalogue.ts";
 import { assertCanCompile, type Build, compile, copySource } from "./compile.ts";
 import { addFile, badSource, binariesIn, describe, type Known } from "./contents.ts";
 import { fromDeb } from "./from-deb.ts";
@@ -112,31 +106,12 @@ async function unpackSource({ release, tarball }: Source, { target, work }: Cont
   }
 }
 
-export function warningsAbout(entry: CatalogueEntry, release: CatalogueRelease, major: number): string[] {
-  const [best = release] = releasesFor(entry, major);
-  if (release.warning === undefined) {
-    return [];
-  }
-  const place = best.upstream ?? `Debian's ${path.basename(best.debian)}`;
-  const remedy = ` The source of ${best.version} could not be fetched for this build. Get ${place}, unpack it, and give its directory to "quorate extension update", or to "quorate extension add" if the cluster doesn't have ${entry.name} yet. That needs a compiler. Without one, build a bundle from that directory on another machine, and give the command that file (docs/extension-catalogue.md#build-a-bundle-on-another-machine).`;
-  return [release.warning + (best === release ? "" : remedy)];
-}
-
 async function fromCatalogue(entry: CatalogueEntry, context: Context): Promise<Bundle> {
   const { target, progress } = context;
   const { name, configure, preload, settings } = entry;
   const source = await ensureExtensionSource(entry, target.major, progress);
   const { release } = source;
-  const warnings = warningsAbout(entry, release, target.major);
-  const recipe = [
-    recipeVersion,
-    release.sha256,
-    release.edits?.[target.major],
-    configure,
-    preload,
-    settings,
-    warnings,
-  ];
+  const recipe = [recipeVersion, release.sha256, release.edits?.[target.major], configure, preload, settings];
   const inputs = JSON.stringify([...recipe, target.version, process.arch, await glibcVersion()]);
   const key = createHash("sha256").update(inputs).digest("hex").slice(0, 16);
   const note = path.join(makeCacheDirectory("bundles"), `${name}-${key}`);
@@ -149,7 +124,7 @@ async function fromCatalogue(entry: CatalogueEntry, context: Context): Promise<B
   await unpackSource(source, context);
   const origin = { kind: "catalogue", sha256: release.sha256 } as const;
   try {
-    const known = { source: name, entry, version: release.version, warnings, origin };
+    const known = { source: name, entry, version: release.version, origin };
     const bundle = await build(entry, known, context);
     await writeFile(note, bundle.sha256);
     return bundle;

@@ -135,7 +135,6 @@ export async function ensureExtensionSource(
     report.push(
       `${path.basename(release.debian)} (sha256 ${release.sha256})`,
       ...refusals.map((refusal) => `  - ${refusal}`),
-      ...(release.warning === undefined ? [] : [`  WARNING: ${release.warning}`]),
     );
   }
   throw commonErrors.error(
