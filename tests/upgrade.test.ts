@@ -61,7 +61,9 @@ const forward: Step = async (test, on) => {
   await Promise.all(others.map((machine) => on.site.install(machine)));
   await upgradeTo(test, on, version);
   if (!onContainers) {
-    const { bin } = await ensurePostgres();
+    // The cluster keeps the major version that was the default of its release.
+    const major = Number.parseInt(process.env["QUORATE_POSTGRES_VERSION"] ?? "", 10) || 18;
+    const { bin } = await ensurePostgres({ major });
     test.same(await programsOf(on), [bin, bin, bin], "with this release's PostgreSQL");
     const sidecar = await on.done("ps -ww -o user=,args= -p $(cat /var/lib/quorate/node/sidecar.pid)", first);
     test.match(
