@@ -131,7 +131,9 @@ const badNamesSql =
 /** Loads a new backup's manifest. If that fails, the backup is noted as broken, so that no restore chooses it. */
 async function readBack(work: BackupWork, backup: Backup): Promise<Backup> {
   const { pgbackrest, signal } = work;
-  const fault = await pgbackrest.manifestFault(backup.label).catch(messageOf);
+  const load = () => pgbackrest.manifestFault(backup.label);
+  // A sound backup must not be given up for one request that has failed.
+  const fault = await load().catch(load).catch(messageOf);
   if (fault === null) {
     return backup;
   }

@@ -147,7 +147,8 @@ test("without a limit, WAL is dropped only when the disk is nearly full", async 
   keepFree("20GB");
   await archive(2);
   t.same(state("first").taken, [1, 2], "a short backlog is archived, however full the disk is");
-  t.ok(existsSync(at("second", "push.dropped")), "but a long queue no longer grows");
+  t.ok(existsSync(at("second", "push.dropped")), "but a long queue loses its oldest segments");
+  t.equal(state("second").queue.length, 256, "until it has 4 GB, so that the data gets the room");
 
   for (const name of many) {
     writeFileSync(inData(`archive_status/${name}.ready`), "");

@@ -36,7 +36,11 @@ export function judgeVersion(old: Version, ours: Version): Finding | undefined {
     return blocks("version", text, "Upgrade it first, or use pg_dump.");
   }
   return old.major > ours.major
-    ? blocks("version", `It is PostgreSQL ${old.text}, which is later than this cluster's ${ours.text}.`)
+    ? blocks(
+        "version",
+        `It is PostgreSQL ${old.text}, which is later than this cluster's ${ours.text}.`,
+        `Import it into a cluster that was made with --major ${old.major}.`,
+      )
     : undefined;
 }
 
