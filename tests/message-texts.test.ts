@@ -25,6 +25,7 @@ const allowed: readonly string[] = [
   // PostgreSQL's
   ...[
     "invalid value for",
+    "could not load",
     "in file",
     "does not exist",
     "out of shared memory",

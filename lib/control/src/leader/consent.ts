@@ -34,24 +34,24 @@ async function lossesOn(shard: Shard, affects: Affects): Promise<string[]> {
   }
   const ended = new AbortController();
   const place = { host: leader.host, ports: { grpc: leader.grpcPort, postgres: leader.pgPort } };
+  const losses: string[] = [];
   const ask = async (server: LocalServer): Promise<string[]> =>
-    (await affects(leader.node, server)) ? unloggedLosses(server, ended.signal) : [];
+    (await affects(leader.node, server)) ? unloggedLosses(server, ended.signal, losses) : [];
   const late = async (): Promise<never> => {
     await sleep(askMs, ended.signal);
     throw new Error(`no answer within ${askMs / 1_000} s`);
   };
   try {
-    const losses = await withSocketOf(place, (server) => Promise.race([ask(server), late()]));
-    return shard.file.shards === undefined ? losses : losses.map((loss) => `${shard.file.cluster}: ${loss}`);
+    await withSocketOf(place, (server) => Promise.race([ask(server), late()]));
   } catch (error) {
     // The operation may be the cure for a leader that answers nobody.
     say(
       `warning: can't tell whether ${leader.node} has unlogged tables that would be emptied: ${messageOf(error)}`,
     );
-    return [];
   } finally {
     ended.abort();
   }
+  return losses.map((loss) => (shard.file.shards === undefined ? loss : `${shard.file.cluster}: ${loss}`));
 }
 
 export async function confirmOnShards(

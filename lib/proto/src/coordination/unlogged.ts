@@ -22,9 +22,15 @@ const session = {
   options: `${ownSession} -c quorate.control=on`,
 };
 
-/** Returns a sentence for each unlogged table or sequence that is in use, at most five for a database. */
-export async function unloggedLosses(server: LocalServer, signal?: AbortSignal): Promise<string[]> {
-  const found: string[] = [];
+/**
+ * Returns a sentence for each unlogged table or sequence that is in use, at most five for a database. They are added to
+ * `found` at once, so that a caller keeps them if a later database fails or takes too long.
+ */
+export async function unloggedLosses(
+  server: LocalServer,
+  signal?: AbortSignal,
+  found: string[] = [],
+): Promise<string[]> {
   for (const { datname } of await localQuery(server, databasesSql, session)) {
     signal?.throwIfAborted();
     const rows = await localQuery(server, unloggedSql, { ...session, database: String(datname) });
