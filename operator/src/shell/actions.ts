@@ -113,7 +113,7 @@ async function confirmRolling({ facts }: Observation, database: Database): Promi
     await database
       .perform({ name: "cluster restart", input: { dryRun: true } }, { timeoutMs })
       .catch((error: unknown) => {
-        if (error instanceof Error && codeOf(error.cause) === "loss_not_accepted") {
+        if (codeOf(error) === "loss_not_accepted") {
           throw error;
         }
       });

@@ -4,6 +4,7 @@ import { tmpdir } from "node:os";
 import path from "node:path";
 import {
   type Authority,
+  codeOf,
   compareAuthorities,
   coversRevoked,
   hostPort,
@@ -161,7 +162,7 @@ export function failInOneLine(error: unknown): never {
   // No user can look into the operator's temporary directory.
   const text = parts.join(" ").replaceAll(/\/\S*\/operator\.pem/g, "the operator's certificate");
   const line = text.replace("--accept-loss", "spec.acceptLoss").replaceAll(/\s+/g, " ").trim().slice(0, 800);
-  throw new Error(line, { cause: error });
+  throw Object.assign(new Error(line), { code: codeOf(error) });
 }
 
 export class Database {

@@ -1,4 +1,5 @@
 /** A client's connection that assigns each answer to the message that it belongs to. */
+import { since18 } from "@quorate/lab/version.ts";
 import { type RawClient, type Received, readable } from "../raw-client.ts";
 import { endsRequest, type Message } from "./messages.ts";
 
@@ -24,7 +25,8 @@ const lastAnswers: Partial<Record<Message["type"], string>> = {
   D: "Tn",
   E: "CIs",
 };
-const reported = ["application_name", "DateStyle", "TimeZone", "search_path"];
+/** On 17, only a server with the extension reports the search path. */
+const reported = ["application_name", "DateStyle", "TimeZone", ...since18("search_path")];
 const endsCopy = ({ message }: Exchange): boolean => message.type === "c" || message.type === "f";
 /** A client that has ignored an error may begin a COPY by mistake, and go on with other messages. */
 const breaksCopy = ({ message }: Exchange): boolean => "QPBDEC".includes(message.type);
