@@ -2,7 +2,6 @@
 /**
  * The processes of a local cluster, over fake programs of Postgres: whoever dies, the rest goes on and is taken over.
  */
-
 import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -16,7 +15,6 @@ import { takePicture } from "@quorate/control/deployment/observe.ts";
 import { openCluster, paths } from "@quorate/control/providers/local/files.ts";
 import { livePid } from "@quorate/control/providers/local/processes.ts";
 import { writeFakePrograms } from "@quorate/lab/sidecars/harness.ts";
-import { binVariable } from "@quorate/lab/version.ts";
 import t from "tap";
 
 const bin = fileURLToPath(new URL("../cli/bin/quorate.js", import.meta.url));
@@ -26,7 +24,7 @@ writeFakePrograms(path.join(dir, "bin"));
 const at = path.join(dir, "cluster");
 
 async function quorate(...args: string[]): Promise<string> {
-  const env = { ...process.env, [binVariable]: path.join(dir, "bin") };
+  const env = { ...process.env, QUORATE_BIN_DIR: path.join(dir, "bin") };
   const run = await promisify(execFile)(process.execPath, [bin, ...args, "--dir", at], {
     env,
     timeout: 60_000,

@@ -1,11 +1,13 @@
 // needs: postgres, stock
 /** docs/adopt.md: a cluster takes over from a running primary, and a node adopts a stopped server's directory. */
+
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { messageOf, run, runAsPostgres } from "@quorate/common";
 import { AppendClient } from "@quorate/lab/load/append-client.ts";
 import { NewMachines, OldServer, valuesOf } from "@quorate/lab/machines/adoption.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
+import { since18 } from "@quorate/lab/version.ts";
 import t, { type Test } from "tap";
 
 const bin = await stockBin();
@@ -93,7 +95,7 @@ async function checkContents(t: Test, on: NewMachines, machine: number): Promise
 
 await t.test("a running primary", async (t) => {
   const old = await OldServer.start(t, bin, {
-    initdb: ["--no-data-checksums"],
+    initdb: since18("--no-data-checksums"),
     settings: usualSettings,
     hba,
   });
