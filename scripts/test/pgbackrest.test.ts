@@ -1,18 +1,12 @@
-import { createHash } from "node:crypto";
-import { once } from "node:events";
-import { chmodSync, mkdirSync, readFileSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
-import { createServer } from "node:http";
-import type { AddressInfo } from "node:net";
+import { chmodSync, mkdirSync, renameSync, symlinkSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { pgbackrestVersionProblem, run } from "@quorate/common";
+import { run } from "@quorate/common";
 import {
   isAtLeast,
   packagesFor,
   parseVersion,
   wrapperScript,
 } from "@quorate/config/programs/debian-packages.ts";
-import { pgbackrestDebs } from "@quorate/config/programs/pgbackrest-debs.ts";
-import { pinnedDebs } from "@quorate/config/programs/pinned-debs.ts";
 import { test } from "tap";
 
 test("versions", async (t) => {
@@ -80,26 +74,4 @@ test("on another distribution, the wrapper tells OpenSSL where the certificate a
   t.equal(await seen("own.pem"), "own.pem", "the operator's choice wins");
   mkdirSync(path.join(top, "usr/lib/ssl/certs"), { recursive: true });
   t.equal(await seen(), "", "Debian needs nothing");
-});
-
-test("the pinned pgBackRest is one that Quorate accepts, and brings its C library", async (t) => {
-  const versions = new Map(pgbackrestDebs.map(({ name }) => name.split(/_|-\d+_/, 2) as [string, string]));
-  t.equal(pgbackrestVersionProblem(versions.get("pgbackrest") ?? "0", ""), null);
-  t.ok(versions.has("libc6"));
-});
-
-test("a pinned package is taken only with its checksum", async (t) => {
-  const server = createServer(({ url }, response) => {
-    response.statusCode = url === "/file/1a" ? 200 : 404;
-    response.end("a package");
-  }).listen(0, "127.0.0.1");
-  t.teardown(() => server.close());
-  await once(server, "listening");
-  const origin = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
-  const deb = { name: "a.deb", sha1: "1a", sha256: createHash("sha256").update("a package").digest("hex") };
-  const directory = t.testdir();
-  await t.rejects(pinnedDebs([{ ...deb, sha256: "0" }], directory, origin), /a\.deb has the sha256/);
-  await t.rejects(pinnedDebs([{ ...deb, sha1: "2b" }], directory, origin), /a\.deb: HTTP status 404/);
-  const [file = ""] = await pinnedDebs([deb], directory, origin);
-  t.equal(readFileSync(file, "utf8"), "a package");
 });

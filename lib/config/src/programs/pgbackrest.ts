@@ -13,8 +13,6 @@ import {
   run,
 } from "@quorate/common";
 import { cacheRoot, makeCacheDirectory, withLock } from "./cache.ts";
-import { pgbackrestDebs } from "./pgbackrest-debs.ts";
-import { pinnedDebs } from "./pinned-debs.ts";
 import { makeWrapper, newerDebs, unpack } from "./private-root.ts";
 import { type Progress, terminalProgress } from "./progress.ts";
 
@@ -83,10 +81,6 @@ async function install(progress: Progress, refusals: string[]): Promise<void> {
       name: "newer suites of the distribution",
       debs: (directory: string) => newerDebs("pgbackrest", suites, directory),
     },
-    // These come last, because the distribution's libraries have newer security fixes.
-    ...(process.arch === "x64"
-      ? [{ name: "snapshot.debian.org", debs: (directory: string) => pinnedDebs(pgbackrestDebs, directory) }]
-      : []),
   ];
   for (const origin of origins) {
     const downloads = await mkdtemp(path.join(tmpdir(), "quorate-debs-"));
