@@ -263,8 +263,8 @@ async function upgradeTogether(home: Shard, members: readonly Member[]): Promise
   const gateways = await (isPrepared() ? successions(home) : prepare(home, members));
   await commitStep("the switchover of all shards");
   await remember(holdsClientsKey, true);
-  // The job isn't checked in the pause, because cancelling it there would leave the clients waiting. A second runner does
-  // no harm: a handover names its term, and a restart its postmaster.
+  // The job isn't checked in the pause, because cancelling it there would leave the clients waiting. A second runner loses
+  // no commit, but it may cause one more leader change.
   say("the gateways hold the clients of sharded databases, and all shards switch over");
   await callSuccessors(home, gateways);
   await onAll(members, switchOver);
