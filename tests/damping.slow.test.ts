@@ -1,6 +1,6 @@
 // needs: postgres
 /**
- * A link that comes and goes, of whoever leads, makes no storm of leader changes (docs/operating.md, "Flapping links");
+ * A link that comes and goes, of whoever leads, makes no storm of leader changes (docs/concepts/failover.md);
  * and a control without the rule, in which it does.
  */
 import { readFileSync } from "node:fs";

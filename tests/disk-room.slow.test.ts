@@ -1,5 +1,5 @@
 // needs: postgres
-/** A node refuses growth before its disk is full, and everything that makes room still works (docs/disks.md). */
+/** A node refuses growth before its disk is full, and everything that makes room still works (docs/production.md). */
 import {
   chmodSync,
   chownSync,

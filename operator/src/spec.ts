@@ -166,7 +166,7 @@ const role = z.object({
 });
 
 const logins = z.object({
-  ldap: anything.optional().describe("urls, and userDn or searchBase …, as in docs/logins.md."),
+  ldap: anything.optional().describe("urls, and userDn or searchBase …, as in docs/security.md."),
   ldapPasswordSecret: objectName.optional().describe("With the key password, for ldap.bindDn."),
   oauth: anything.optional().describe("issuer, audience …"),
   skipTrial: z.boolean().optional().describe("Use ldap and oauth without trying them first."),

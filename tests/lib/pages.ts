@@ -23,7 +23,7 @@ export const startPages: readonly string[] = [
     "follower-reads",
     "rest",
     "rest-differences",
-    "logins",
+    "security",
     "extensions",
     "extension-catalogue",
   ].map((name) => `docs/${name}.md`),

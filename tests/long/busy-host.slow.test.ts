@@ -1,6 +1,6 @@
 // needs: postgres
 /**
- * A busy host isn't a dead leader (docs/operating.md, "Busy hosts"): the torture load, on disks that stall for seconds.
+ * A busy host isn't a dead leader (docs/concepts/failover.md): the torture load, on disks that stall for seconds.
  * With QUORATE_BUSY_SECONDS it also oversubscribes every processor tenfold.
  */
 import { spawn } from "node:child_process";

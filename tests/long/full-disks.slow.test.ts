@@ -1,5 +1,5 @@
 // needs: postgres
-/** Three machines whose disks fill, by the data and by other programs, and whose inodes run out (docs/disks.md). */
+/** Three machines whose disks fill, by the data and by other programs, and whose inodes run out (docs/production.md). */
 import { existsSync, rmSync } from "node:fs";
 import path from "node:path";
 import { poll, run } from "@quorate/common";

@@ -1,6 +1,6 @@
 // needs: postgres, other-majors, alone
 // timeout: 25 minutes
-/** Preferred leaders, a paused failover and a delayed observer, on three nodes (docs/leadership.md). Each case can run alone. */
+/** Preferred leaders, a paused failover and a delayed observer, on three nodes (docs/production.md). Each case can run alone. */
 import { poll, sleep } from "@quorate/common";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";

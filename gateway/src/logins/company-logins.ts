@@ -1,4 +1,4 @@
-/** One worker's logins of roles that have opted in to a company's means (docs/logins.md). */
+/** One worker's logins of roles that have opted in to a company's means (docs/security.md). */
 
 import { isDeepStrictEqual } from "node:util";
 import type { Logger } from "@quorate/common";

@@ -1,5 +1,5 @@
 /**
- * The last addresses of the cluster's own machines, so that a failover doesn't depend on DNS (docs/hosts.md,
+ * The last addresses of the cluster's own machines, so that a failover doesn't depend on DNS (docs/production.md,
  * "Host names"). The resolver is still asked first, and its answer wins. If it fails or is slow, the last answer is used.
  * Only the address is replaced: TLS verifies the name as before.
  *

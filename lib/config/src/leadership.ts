@@ -1,4 +1,4 @@
-/** The parts of the cluster's record that say who should lead, and who replays late (docs/leadership.md). */
+/** The parts of the cluster's record that say who should lead, and who replays late (docs/production.md). */
 
 import { z } from "zod";
 import type { ClusterRecord } from "./cluster-record.ts";

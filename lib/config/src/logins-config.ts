@@ -1,4 +1,4 @@
-/** Company logins: the section `logins` of gateway.json, and what the cluster keeps of it (docs/logins.md). */
+/** Company logins: the section `logins` of gateway.json, and what the cluster keeps of it (docs/security.md). */
 import { X509Certificate } from "node:crypto";
 import { createSecureContext } from "node:tls";
 import { messageOf } from "@quorate/common";

@@ -1,5 +1,5 @@
 /**
- * Settings that follow the machine (docs/hosts.md). Pure. None of the five limits that followers must match is among
+ * Settings that follow the machine (docs/production.md). Pure. None of the five limits that followers must match is among
  * them, so the nodes of a cluster may differ in size.
  */
 import { formatBytes, type MachineSize, parseSize } from "@quorate/common";

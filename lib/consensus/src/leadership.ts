@@ -1,5 +1,5 @@
 /**
- * What operators have decided about leaders (docs/leadership.md). Every node tells it with its status, so whoever can
+ * What operators have decided about leaders (docs/production.md). Every node tells it with its status, so whoever can
  * recruit enough nodes knows it, and needs no leader to ask. Safety never depends on it.
  */
 

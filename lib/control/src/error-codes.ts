@@ -48,7 +48,7 @@ export const cliErrors = defineErrors({
   loss_not_accepted: {
     means:
       "A planned restart or change of the leader would empty unlogged tables, or lose a logical slot. Nothing was changed.",
-    todo: "Do what the message says to keep them, or add --accept-loss. See docs/operating.md.",
+    todo: "Do what the message says to keep them, or add --accept-loss. See docs/concepts/failover.md.",
   },
   no_backup_program: {
     means: "No pgBackRest that supports PostgreSQL 18 is available. Nothing was started or changed.",

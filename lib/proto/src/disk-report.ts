@@ -1,4 +1,4 @@
-/** What a node says about the room on its disk (docs/disks.md). */
+/** What a node says about the room on its disk (docs/production.md). */
 import { z } from "zod";
 
 /** `low`: a warning. `scarce`: too little to take over from a leader that lacks room. `short`: growth is refused. */

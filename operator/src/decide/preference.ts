@@ -1,4 +1,4 @@
-/** `spec.leader`: which nodes the cluster's record prefers as leaders (docs/leadership.md). The leader hands over by itself. */
+/** `spec.leader`: which nodes the cluster's record prefers as leaders (docs/production.md). The leader hands over by itself. */
 import { isDeepStrictEqual } from "node:util";
 import type { RecordedPreference } from "@quorate/config/leadership.ts";
 import { preferredTo } from "@quorate/consensus";

@@ -1,4 +1,4 @@
-/** How much of a disk must stay free, and what happens as it fills (docs/disks.md). Pure. */
+/** How much of a disk must stay free, and what happens as it fills (docs/production.md). Pure. */
 import { parseSize } from "@quorate/common";
 import type { Setting, Settings } from "@quorate/config/postgres-settings.ts";
 import type { DiskLevel } from "@quorate/proto";

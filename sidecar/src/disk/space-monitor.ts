@@ -1,5 +1,5 @@
 /**
- * Keeps space free on the node's disk (docs/disks.md). It reports the free space, gives up WAL that nobody needs,
+ * Keeps space free on the node's disk (docs/production.md). It reports the free space, gives up WAL that nobody needs,
  * holds the reserve, and tells the leader if this follower has little space. Postgres measures its own disk, and is
  * the one that refuses writes.
  */

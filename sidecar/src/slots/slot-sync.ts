@@ -1,5 +1,5 @@
 /**
- * Keeps a node ready to copy logical slots (docs/operating.md, "Logical slots"): tells Postgres where the leader is whose
+ * Keeps a node ready to copy logical slots (docs/concepts/failover.md, "Logical slots"): tells Postgres where the leader is whose
  * slots it shall copy, keeps the slot that the copier asks for, and drops slots that workflows have left behind.
  */
 

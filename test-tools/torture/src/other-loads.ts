@@ -149,7 +149,7 @@ const logicalSlots: Load = {
   name: "logical slots",
   pauseMs: 2_000,
   schema: ["create table if not exists published (id int primary key)"],
-  // A slot is lost if the next leader has no copy of it (docs/operating.md).
+  // A slot is lost if the next leader has no copy of it (docs/concepts/failover.md).
   mayFail: ["42704", lostSlot, damagedWal],
   tidy: (client) =>
     runEach(

@@ -398,7 +398,7 @@ spec:
                   type: object
                   properties:
                     ldap:
-                      description: urls, and userDn or searchBase …, as in docs/logins.md.
+                      description: urls, and userDn or searchBase …, as in docs/security.md.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     ldapPasswordSecret:

@@ -88,7 +88,7 @@ export function accessRules(
         foreign.length > 0,
         "hba_methods",
         `These lines need more than a password, so the gateways will reject their clients: ${places(foreign)}.`,
-        "After the takeover, set up company logins (docs/logins.md), and change the access rules.",
+        "After the takeover, set up company logins (docs/security.md#company-logins), and change the access rules.",
       ),
       ...warns(
         !used.some((line) => allows(line) && isFar(line)),

@@ -130,7 +130,7 @@ export function judgeLogins({ roles, clients, databases }: Facts, isRunning: boo
       none.length > 0,
       "no_password",
       `These roles have no password, so they can't log in to the new cluster: ${listed(none)}.`,
-      "Give them passwords, or company logins after the takeover (docs/logins.md).",
+      "Give them passwords, or company logins after the takeover (docs/security.md#company-logins).",
     ),
     ...(isRunning ? blocks : warns)(
       asPostgres || !isRunning,

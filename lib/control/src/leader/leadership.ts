@@ -1,4 +1,4 @@
-/** quorate leader prefer, pause-failover and resume-failover (docs/leadership.md). Each covers all shards. */
+/** quorate leader prefer, pause-failover and resume-failover (docs/production.md). Each covers all shards. */
 import { formatDuration, messageOf } from "@quorate/common";
 import { defaultReturnAfterSeconds, type RecordedPreference } from "@quorate/config/leadership.ts";
 import { changeProblem, newestLeadership, parseRuleset, pauseLeftMs } from "@quorate/consensus";

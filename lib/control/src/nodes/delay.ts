@@ -1,4 +1,4 @@
-/** quorate node delay, and the part of "node add" that makes a delayed observer (docs/leadership.md). */
+/** quorate node delay, and the part of "node add" that makes a delayed observer (docs/production.md). */
 import { readReport } from "@quorate/backup/backup-report.ts";
 import { formatDuration } from "@quorate/common";
 import { replayDelayOf } from "@quorate/consensus";

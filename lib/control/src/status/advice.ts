@@ -385,7 +385,7 @@ function lostWal(picture: ClusterPicture): string[] {
   const setBack = canGoOn(picture) ? picture.nodes.filter(({ ignored }) => ignored === "set_back") : [];
   return setBack.flatMap(({ id }) => [
     `LOST WAL: ${id} has lost WAL that it had acknowledged, so it doesn't count towards the quorum in this term. No commit is lost.`,
-    `  Once ${id} has fetched that WAL again, a new term begins by itself, unless automatic failover is paused. Check its disk. See "Disks that must not come back" in docs/operating.md.`,
+    `  Once ${id} has fetched that WAL again, a new term begins by itself, unless automatic failover is paused. Check its disk. See "Disks that must not come back" in docs/concepts/failover.md.`,
   ]);
 }
 

@@ -430,10 +430,10 @@ function stateNote(node: NodePicture): string {
     return `copies from ${from}: ${formatBytes(doneBytes)} of ${formatBytes(totalBytes)} (${percent} %)`;
   }
   if (node.ignored === "two_machines") {
-    return "TWO MACHINES stream as this node, neither counts (docs/operating.md)";
+    return "TWO MACHINES stream as this node, neither counts (docs/concepts/failover.md)";
   }
   if (node.ignored === "set_back") {
-    return "LACKS what it has acknowledged, doesn't count (docs/operating.md)";
+    return "LACKS what it has acknowledged, doesn't count (docs/concepts/failover.md)";
   }
   if (!node.counts && node.postgres !== "absent") {
     return "has new data, which counts when a ruleset names its new life";

@@ -1,4 +1,4 @@
-/** What `status` says about disks that are full, or soon will be (docs/disks.md). Pure. */
+/** What `status` says about disks that are full, or soon will be (docs/production.md). Pure. */
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import type { DiskReport } from "@quorate/proto";
 import type { ClusterPicture, NodePicture } from "./cluster-status.ts";

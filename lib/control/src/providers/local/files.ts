@@ -61,7 +61,7 @@ export const paths = {
   gateway: (dir: string, id: string): string => path.join(dir, "gateways", id),
   gatewayConfig: (dir: string, id: string): string => path.join(dir, "gateways", id, "gateway.json"),
   gatewayPid: (dir: string, id: string): string => path.join(dir, "gateways", id, "gateway.pid"),
-  /** Where it hands over to the next one (docs/gateway-operation.md). */
+  /** Where it hands over to the next one (docs/production.md). */
   gatewaySocket: (dir: string, id: string): string => path.join(dir, "gateways", id, "gateway.sock"),
   gatewayLog: (dir: string, id: string): string => path.join(dir, "gateways", id, "log", "gateway.log"),
   repository: (dir: string): string => path.join(dir, "backup"),
