@@ -1,6 +1,6 @@
 /**
  * npm run bench -- insight: memory, disk and the commands of diagnosis with many tables and many distinct statements,
- * and what the sampler costs. docs/internals/evidence/insight.md describes the method.
+ * and what the sampler costs.
  */
 import { existsSync, globSync, statSync } from "node:fs";
 import path from "node:path";

@@ -1,6 +1,6 @@
 /**
  * npm run bench -- stack: the cluster that `npm start` makes, beside the stack that a team would run instead.
- * docs/internals/evidence/stack.md describes the method. Tables go to standard output as Markdown, and progress to standard error.
+ * docs/internals/evidence.md#beside-a-stock-stack describes the method. Tables go to standard output as Markdown, and progress to standard error.
  */
 import { availableParallelism } from "node:os";
 import path from "node:path";

@@ -1,4 +1,4 @@
-/** Builds the image with Docker, and runs a single node of each major version in it (docs/internals/decisions/0017). */
+/** Builds the image with Docker, and runs a single node of each major version in it (docs/internals/decisions.md#0017-the-image-installs-the-package). */
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";

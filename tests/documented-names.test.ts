@@ -1,6 +1,6 @@
 // needs: time
 /**
- * Every name that the manual of release 0.4.0 shows still exists (docs/internals/compatibility.md). Additions pass.
+ * Every name that the manual of release 0.4.0 shows still exists (docs/internals/formats.md). Additions pass.
  * A line of the list has a subject, a colon, and its names. "json status .nodes" stands for the objects in any field
  * `nodes` of that answer, and CLUSTER for the six options that choose a cluster.
  */

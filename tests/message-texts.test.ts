@@ -54,7 +54,7 @@ test("no code decides by the wording of our own messages, or by the name of a C 
       ({ place, words }) => !readers.test(place) && !foreignReaders.test(place) && !allowed.includes(words),
     ),
     [],
-    "use a code, a condition or a field: see docs/internals/errors-in-code.md",
+    "use a code, a condition or a field: see docs/internals/formats.md#errors-in-code",
   );
   const writers = [
     { file: "a.ts", text: 'throw new Error("the disk of n1 is too slow");' },

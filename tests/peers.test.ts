@@ -1,5 +1,5 @@
 // needs: nothing
-/** Code for a running peer is marked with that peer's release, and is deleted when the peer is too old (docs/internals/compatibility.md). */
+/** Code for a running peer is marked with that peer's release, and is deleted when the peer is too old (docs/internals/formats.md). */
 import { run } from "@quorate/common";
 import { isTooOld, oldestPeer } from "@quorate/common/upgrade-window.ts";
 import { lastRelease } from "@quorate/lab/machines/releases.ts";

@@ -3,7 +3,7 @@
  * gateway_protocol.h
  *	  The values in errors and notices by which a gateway makes decisions.
  *
- * docs/internals/shard-protocol.md describes the protocol.  A shard admits only gateways
+ * gateway/shard-protocol.md describes the protocol.  A shard admits only gateways
  * of its own version (updates.c), so what only shards send may change with that version.
  * extension/test/gateway-protocol.json repeats the values, and
  * both the server and the gateway are tested against that file.  It also lists

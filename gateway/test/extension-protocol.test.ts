@@ -1,5 +1,5 @@
 // needs: postgres
-/** The gateway's side of docs/internals/shard-protocol.md. regress/test/gateway-protocol.test.ts has the shard's side. */
+/** The gateway's side of gateway/shard-protocol.md. regress/test/gateway-protocol.test.ts has the shard's side. */
 import { globSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { message } from "@quorate/wire/build.ts";
@@ -55,7 +55,7 @@ test("an error's condition is read from its field, and never from its DETAIL", a
 const root = join(import.meta.dirname, "../..");
 const read = (file: string): string => readFileSync(join(root, file), "utf8");
 const shardSources = globSync("extension/src/sharding/**/*.c", { cwd: root }).map(read);
-const page = read("docs/internals/shard-protocol.md");
+const page = read("gateway/shard-protocol.md");
 
 /**
  * Where the messages of each group are. `shard` matches the code in C that is followed by a message's word, and `gateway`

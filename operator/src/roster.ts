@@ -1,6 +1,6 @@
 /**
  * The roster: all that the operator remembers of a cluster. It is a ConfigMap that outlives the Cluster, like the
- * volumes. Each decision is written there before any object follows it (docs/internals/decisions/0024).
+ * volumes. Each decision is written there before any object follows it (docs/internals/decisions.md#0024-the-operator-keeps-a-roster).
  */
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import { isNumbered } from "@quorate/config/topology.ts";

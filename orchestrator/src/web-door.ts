@@ -1,6 +1,6 @@
 /**
  * A proxy for the web page's server. That server is a process of its own, so that it can't hold up or crash a
- * coordinator. The proxy starts it at the first request, and passes the bytes on (docs/internals/decisions/0025).
+ * coordinator. The proxy starts it at the first request, and passes the bytes on (docs/internals/decisions.md#0025-the-page-has-its-own-process).
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";

@@ -1,6 +1,6 @@
 // needs: postgres
 /**
- * What a leader without its quorum may leave behind besides data pages (docs/internals/beyond-the-gate.md): numbers that its
+ * What a leader without its quorum may leave behind besides data pages (docs/internals/protocol.md#what-doesnt-wait-for-the-quorum): numbers that its
  * successor uses again, files that no LSN guards, clients that were told something.
  */
 import { poll, sendSignal } from "@quorate/common";

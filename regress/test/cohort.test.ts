@@ -1,7 +1,7 @@
 // needs: postgres
 /**
  * Three raw servers, faults injected by hand: what is not durable is visible nowhere, whatever ends the wait for it,
- * and nobody acknowledges anything after it was fenced. (docs/internals/control-socket.md; sidecars and coordinators have their
+ * and nobody acknowledges anything after it was fenced. (sidecar/control-socket.md; sidecars and coordinators have their
  * own tests.)
  */
 import type { EventEmitter } from "node:events";

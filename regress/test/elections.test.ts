@@ -1,6 +1,6 @@
 // needs: postgres
 /**
- * An election needs only intact WAL (I8). Each state of docs/internals/elections.md is one in which a server with good data can't
+ * An election needs only intact WAL (I8). Each state of docs/internals/protocol.md#what-an-election-needs is one in which a server with good data can't
  * do something else, and is tried on the candidate, on both followers, and on all three nodes.
  */
 import { chmod } from "node:fs/promises";

@@ -1,5 +1,5 @@
 // needs: postgres
-/** The shard's side of docs/internals/shard-protocol.md: a real server sends what the gateway's test reads. */
+/** The shard's side of gateway/shard-protocol.md: a real server sends what the gateway's test reads. */
 import { readFileSync } from "node:fs";
 import { poll } from "@quorate/common";
 import { sqlVersion } from "@quorate/common/upgrade-window.ts";

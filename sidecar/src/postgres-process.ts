@@ -2,7 +2,7 @@
  * One run of a postmaster: started by us, or found running (adopted after a crash of the sidecar).
  *
  * It is a child in its own session, so that it survives us. A child's death is its exit event. An adopted postmaster
- * is not our child, so `checkDeath` is called when the control socket ends (docs/internals/control-socket.md).
+ * is not our child, so `checkDeath` is called when the control socket ends (sidecar/control-socket.md).
  */
 
 import { type ChildProcess, spawn } from "node:child_process";
@@ -116,7 +116,7 @@ export class PostgresProcess {
         const postgres = new PostgresProcess(pid, false, options.onExit);
         child.removeListener("error", reject);
         child.once("exit", (code, signal) => {
-          // Frozen text: programs read it (docs/internals/errors-in-code.md).
+          // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
           const how = signal === null ? `exit code ${code}` : `killed by ${signal}`;
           // Nothing that it has logged explains a SIGKILL, or an orderly end.
           const why = signal === "SIGKILL" || code === 0 ? null : lastWords(paths.postgresLog, logStart);
@@ -173,7 +173,7 @@ export class PostgresProcess {
       try {
         do {
           if (await this.endsWithin(timeoutMs)) {
-            // Frozen text: programs read it (docs/internals/errors-in-code.md).
+            // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
             return "stopped (fast)";
           }
         } while (advances());
@@ -185,7 +185,7 @@ export class PostgresProcess {
     // A postmaster that was stopped by a signal handles no other one until it continues.
     this.signal("SIGCONT");
     if (await this.endsWithin(quitTimeoutMs)) {
-      // Frozen text: programs read it (docs/internals/errors-in-code.md).
+      // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
       return "stopped (immediate)";
     }
     this.signal("SIGKILL");

@@ -1,4 +1,4 @@
-/** The sidecar's process, from its arguments to its exit code (docs/internals/sidecar.md). */
+/** The sidecar's process, from its arguments to its exit code (sidecar/behaviour.md). */
 
 import { parseArgs } from "node:util";
 import { codeOf, messageOf } from "@quorate/common";

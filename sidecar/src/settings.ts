@@ -14,7 +14,7 @@ import { quoteConfigValue } from "@quorate/wire/quote.ts";
 import { copierSlot } from "./slots/slot-plan.ts";
 import { hasStatistics, statisticsSettings } from "./statement-statistics.ts";
 
-/** This role runs SQL on the node's own socket (docs/internals/sidecar.md). */
+/** This role runs SQL on the node's own socket (sidecar/behaviour.md). */
 export const controlUser = "quorate_control";
 
 /** The cluster's safety depends on these. They are on the command line, where ALTER SYSTEM can't change them. */

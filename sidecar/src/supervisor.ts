@@ -336,7 +336,7 @@ export class Supervisor {
     this.#connection?.close();
     this.#connection = null;
     if (this.#stopping) {
-      // Frozen text: programs read it (docs/internals/errors-in-code.md).
+      // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
       this.#lastExit = `stopped: ${reason}`;
       this.#setPhase("stopped");
     } else {

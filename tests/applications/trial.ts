@@ -1,7 +1,8 @@
 /**
  * Real applications go through import, a new shard, plan, move, their own upgrade, killed
- * leaders and a split, and must do at each stage what they do on one PostgreSQL. docs/internals/evidence/applications.md has the
- * method, and the variables that make a run smaller.
+ * leaders and a split, and must do at each stage what they do on one PostgreSQL. It needs Go and Python with pip.
+ * QUORATE_TRIAL_APPLICATIONS=miniflux and QUORATE_TRIAL_NODES=1 make a run smaller. With QUORATE_TRIAL_HOLD=1, a failed
+ * step leaves everything running, and can be repeated or skipped.
  */
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";

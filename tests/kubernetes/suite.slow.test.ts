@@ -1,6 +1,6 @@
 // needs: postgres, other-majors, earlier-release, kubernetes, alone
 // timeout: 180 minutes
-/** The operator on a real Kubernetes of four machines (docs/internals/evidence/kubernetes.md). */
+/** The operator on a real Kubernetes of four machines (docs/internals/evidence.md#operations). */
 import { readFileSync } from "node:fs";
 import { certify, newAuthority, newKey } from "@quorate/common";
 import { startKubernetes } from "@quorate/lab/kubernetes/kubernetes.ts";

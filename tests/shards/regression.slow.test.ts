@@ -2,7 +2,8 @@
 // timeout: 90 minutes
 /**
  * PostgreSQL's regression tests on two shards and on one server, statement by statement. It fails on a difference that
- * has no class. docs/internals/evidence/regression.md has the method, and the variables that choose files or stored answers.
+ * has no class. QUORATE_REGRESSION_FILES=join,update runs only those files, and QUORATE_REGRESSION_STORED=build/regression
+ * judges the last run again, without servers.
  */
 import { spawn } from "node:child_process";
 import { once } from "node:events";

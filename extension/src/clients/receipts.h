@@ -4,7 +4,7 @@
  *	  The record that lets a gateway answer a request whose server was lost.
  *
  * receipts.c writes it, and lost_requests.c looks for it.  The protocol is in
- * docs/internals/decisions/0070-receipts.md.
+ * docs/internals/decisions.md#0070-receipts.
  *
  *-------------------------------------------------------------------------
  */

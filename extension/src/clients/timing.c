@@ -11,7 +11,7 @@
  *
  * No locks.  Writers of the ring may be in a critical section, and never wait.
  * A reader skips an entry that is being written.  Nothing depends on the ring
- * but traces.  See docs/internals/decisions/0027-traces.md.
+ * but traces.  See docs/internals/decisions.md#0027-traces.
  *
  *-------------------------------------------------------------------------
  */

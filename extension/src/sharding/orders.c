@@ -5,7 +5,7 @@
  *
  * A gateway gives an order by SET LOCAL quorate.stamp = 'verb argument'.  This file
  * passes each to its feature, as hooks.c does with the steps of a statement.
- * docs/internals/shard-protocol.md says what the orders mean.
+ * gateway/shard-protocol.md says what the orders mean.
  *
  * Runs in client backends of a shard.  Locks: those of the features.
  *

@@ -5,7 +5,7 @@
  *
  * A shard that keeps most of its rows in a reshard keeps its files, too.  The
  * switch's transaction moves the rows that leave into the shadow, and those that
- * arrive out of it (docs/internals/decisions/0062-few-rows-are-carried.md).
+ * arrive out of it (docs/internals/decisions.md#0062-few-rows-are-carried).
  *
  * The application has changed nothing, so no trigger, rule or policy applies,
  * and logical decoding must see nothing.  PostgreSQL has a flag for that only

@@ -6,7 +6,7 @@
  * A migration can't wait until the workflow has been cancelled, because it may
  * hold locks that the cancellation needs.  So a statement that the move could
  * refuse first ends the move, in its own transaction.  If that rolls back, the
- * move continues.  See docs/internals/decisions/0063-automatic-growth.md.
+ * move continues.  See docs/internals/decisions.md#0063-automatic-growth.
  *
  * A transaction that begins such a move, or adds a shard for it, has an
  * ExclusiveLock on quorate.moves.  A statement that meets this lock ends that

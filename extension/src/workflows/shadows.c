@@ -11,7 +11,7 @@
  *
  * While a move holds a table, its definition can't change.  Afterwards its
  * rows have other transaction IDs than before, so older snapshots are refused.
- * See docs/internals/decisions/0021-shadow-tables.md.
+ * See docs/internals/decisions.md#0021-shadow-tables.
  *
  * Runs in backends of a shard, and for held.c.  Locks: ShareLock on a shadow
  * while it gets an index, AccessShareLock on what is copied.

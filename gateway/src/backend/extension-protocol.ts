@@ -1,5 +1,5 @@
 /**
- * Reads what the extension tells a gateway in errors and notices. docs/internals/shard-protocol.md describes the protocol, and
+ * Reads what the extension tells a gateway in errors and notices. gateway/shard-protocol.md describes the protocol, and
  * extension/src/gateway_protocol.h is the other end. Pure.
  */
 import { message } from "@quorate/wire/build.ts";

@@ -1,6 +1,6 @@
 /**
  * A handover: one shard frees a unique value, and another one takes it. Feeds must give the two changes in that order
- * (docs/internals/decisions/0040-one-change-feed.md). The taker's probe sees to that, before it gets its "free".
+ * (docs/internals/decisions.md#0040-one-change-feed). The taker's probe sees to that, before it gets its "free".
  */
 
 import type { ProbeAnswer, ShardName } from "@quorate/sharding";

@@ -1,4 +1,4 @@
-/** The tenants of a gateway: opened at their first login, closed when idle or gone from the map (docs/internals/decisions/0028). */
+/** The tenants of a gateway: opened at their first login, closed when idle or gone from the map (docs/internals/decisions.md#0028-a-worker-for-each-tenant). */
 import { readTlsFiles } from "@quorate/common";
 import type { Tenant } from "@quorate/config/fleet-map.ts";
 import { type Access, clientCredentials, fixedCredentials } from "@quorate/proto";

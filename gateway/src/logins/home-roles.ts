@@ -1,7 +1,7 @@
 /**
  * Checks logins at another shard while home is down. Roles are normally the same on all shards, but a superuser can change
  * one at home alone, and a command can be interrupted. So each worker keeps a digest of home's roles, and another shard's
- * answer counts only if it agrees with that. See docs/internals/decisions/0059-without-home.md.
+ * answer counts only if it agrees with that. See docs/internals/decisions.md#0059-without-home.
  */
 import { revocationsSql } from "@quorate/config/login-roles.ts";
 import type { WireError } from "@quorate/wire/errors.ts";

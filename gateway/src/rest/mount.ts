@@ -1,5 +1,5 @@
 /**
- * The port of REST and the threads that serve it (docs/internals/decisions/0026). Only those threads load the rest of this
+ * The port of REST and the threads that serve it (docs/internals/decisions.md#0026-rest-is-a-client). Only those threads load the rest of this
  * directory. The socket outlives them, so no connection is refused at a reload or a takeover.
  */
 import { once } from "node:events";

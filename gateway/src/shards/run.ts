@@ -1,5 +1,5 @@
 /**
- * The general path of a sharded statement. `runStatement` and `attempt` show its whole way, and docs/internals/tours/sharded-statement.md
+ * The general path of a sharded statement. `runStatement` and `attempt` show its whole way, and gateway/tour.md
  * follows an example along it.
  *
  * Whatever a statement for one shard needs beside being passed on must be a duty of its plan (routing/duties.ts).

@@ -1,6 +1,6 @@
 /**
  * Finds WAL that another cluster has written into the archive. Two recoveries that could read neither each other nor
- * the archive may have the same timelines, or the later one may have the lower ones (docs/internals/decisions/0041-histories.md).
+ * the archive may have the same timelines, or the later one may have the lower ones (docs/internals/decisions.md#0041-histories).
  */
 import { eraOf, isOfLaterEra } from "@quorate/consensus/era-terms.ts";
 import type { ArchivedSegment } from "./archive-listing.ts";

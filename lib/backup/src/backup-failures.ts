@@ -75,14 +75,14 @@ const patterns: readonly Pattern[] = [
     match:
       /HostConnectError|TLS error|unable to connect|timeout connecting|Connection refused|unable to get address|ServiceError|unable to find a valid repository|FileMissingError|PathMissingError|unable to (?:open|create|list|sync|get info for) (?:missing )?(?:file|path)|Permission denied|Operation not permitted|Input\/output error|Stale file handle|Read-only file system/i,
     says: "the repository can't be reached",
-    // Frozen text: the last clause is removed where it is quoted (docs/internals/errors-in-code.md).
+    // Frozen text: the last clause is removed where it is quoted (docs/internals/formats.md#errors-in-code).
     todo: "check that the path, host or bucket of backup.repository exists and that Postgres's user may write there; Quorate keeps trying",
   },
 ];
 
 /** If the repository's host gives no answer, then paths and rights aren't the cause. */
 const ofNetwork = /HostConnectError|unable to connect|timeout connecting|unable to get address/i;
-// Frozen text: the last clause is removed where it is quoted (docs/internals/errors-in-code.md).
+// Frozen text: the last clause is removed where it is quoted (docs/internals/formats.md#errors-in-code).
 const checkNetwork =
   "check the repository's endpoint or host, and the network between this node and it; Quorate keeps trying";
 

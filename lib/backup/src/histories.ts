@@ -1,5 +1,5 @@
 /**
- * The histories of an archive (docs/internals/decisions/0041-histories.md). Each era has one. A recovery or a promotion goes on
+ * The histories of an archive (docs/internals/decisions.md#0041-histories). Each era has one. A recovery or a promotion goes on
  * from the log of the remaining nodes, so the era before it may have archived WAL and backups that the cluster no
  * longer has. Such a history is abandoned. Pure.
  */

@@ -1,4 +1,4 @@
-/** Which history of the archive a restore follows. Its target decides (docs/internals/decisions/0041-histories.md). */
+/** Which history of the archive a restore follows. Its target decides (docs/internals/decisions.md#0041-histories). */
 import { foreignSegment, sampleOfEra } from "./archive-conflicts.ts";
 import { type Archive, historyOf, segmentsAlong } from "./archive-histories.ts";
 import type { ReplayTarget } from "./archive-replay.ts";

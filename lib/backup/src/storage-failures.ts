@@ -107,9 +107,9 @@ export function storageFailure(output: string, detail: string): Failure | undefi
     code: "repository_unreachable",
     message: `${isMissing ? "the bucket or container doesn't exist" : "the storage has answered with an error"}: ${words}`,
     todo: isMissing
-      ? // Frozen text: the last clause is removed where it is quoted (docs/internals/errors-in-code.md).
+      ? // Frozen text: the last clause is removed where it is quoted (docs/internals/formats.md#errors-in-code).
         "check its name, or make it; Quorate keeps trying"
-      : // Frozen text: the last clause is removed where it is quoted (docs/internals/errors-in-code.md).
+      : // Frozen text: the last clause is removed where it is quoted (docs/internals/formats.md#errors-in-code).
         "check the storage and its endpoint; Quorate keeps trying",
   };
 }

@@ -1,7 +1,7 @@
 /**
  * A condition tells a program what an error's code leaves open, so that no decision has to read the message. It is kept
  * in `details.condition`, and calls to a sidecar carry it to the caller. Released error codes can't be split into finer
- * ones, because scripts compare them. docs/internals/errors-in-code.md has the rules.
+ * ones, because scripts compare them. docs/internals/formats.md#errors-in-code has the rules.
  */
 import { QuorateError } from "./errors.ts";
 

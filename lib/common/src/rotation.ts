@@ -1,5 +1,5 @@
 /**
- * The two steps that replace an authority (docs/internals/decisions/0032). The old one signs the new one, too. Certificates carry
+ * The two steps that replace an authority (docs/internals/decisions.md#0032-revocations-are-generations). The old one signs the new one, too. Certificates carry
  * that bridge, so whoever knows only the old authority accepts them, and nodes may take the first step in any order.
  */
 import { type Authority, authorityDays, bridgesOf, certify, newKey, signerOf } from "./certificates.ts";

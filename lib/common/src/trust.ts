@@ -83,7 +83,7 @@ export function distrustOf({ roots, version, revoked }: Trust, der: Buffer): Dis
   const certificate = new X509Certificate(der);
   const { name, generation } = holderOf(certificate.subject);
   if (generation < validGeneration(name, revoked)) {
-    // Frozen text: programs read it (docs/internals/errors-in-code.md).
+    // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
     return { why: `the certificate of ${name} is revoked`, isRevoked: true };
   }
   return version === 0 || roots.some((root) => isSignedBy(certificate, root))

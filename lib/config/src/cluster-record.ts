@@ -1,6 +1,6 @@
 /**
  * The cluster's record: what operators have decided for all nodes. It is a row in the database, and each node keeps a
- * copy (docs/internals/decisions/0015). Fields of a newer release are kept.
+ * copy (docs/internals/decisions.md#0015-the-clusters-record). Fields of a newer release are kept.
  */
 
 import { z } from "zod";
@@ -56,7 +56,7 @@ export const sleepSettingsSchema = z.looseObject({
 });
 export type SleepSettings = z.infer<typeof sleepSettingsSchema>;
 
-/** The last time that an operator went on without a quorum (docs/internals/decisions/0033). */
+/** The last time that an operator went on without a quorum (docs/internals/decisions.md#0033-eras). */
 export const recoverySchema = z.looseObject({
   /** The node that has proposed it. */
   by: z.string(),

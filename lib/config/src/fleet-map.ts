@@ -1,4 +1,4 @@
-/** A fleet's map: which clusters there are, where, and which names lead to them (docs/internals/decisions/0028). No I/O. */
+/** A fleet's map: which clusters there are, where, and which names lead to them (docs/internals/decisions.md#0028-a-worker-for-each-tenant). No I/O. */
 
 import { createHmac } from "node:crypto";
 import { checkFormat, formats, parseJsonText } from "@quorate/common";

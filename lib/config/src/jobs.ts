@@ -1,4 +1,4 @@
-/** Jobs: long operations, as the cluster's record keeps them (docs/internals/decisions/0034). */
+/** Jobs: long operations, as the cluster's record keeps them (docs/internals/decisions.md#0034-jobs-are-in-the-record). */
 import { z } from "zod";
 
 const text = z.string();

@@ -1,5 +1,5 @@
 /**
- * How a machine joins (docs/internals/decisions/0016). It knows only a token. The leader proves with the token's key which
+ * How a machine joins (docs/internals/decisions.md#0016-joining). It knows only a token. The leader proves with the token's key which
  * authority is the cluster's. Only then, over a connection that this authority vouches for, the machine shows the token.
  */
 

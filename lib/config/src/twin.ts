@@ -1,4 +1,4 @@
-/** During a major upgrade each node has a twin: a node of the new cluster, on the same machine (docs/internals/decisions/0022). */
+/** During a major upgrade each node has a twin: a node of the new cluster, on the same machine (docs/internals/decisions.md#0022-a-twin-beside-each-node). */
 import path from "node:path";
 import { z } from "zod";
 import { clusterRecordSchema } from "./cluster-record.ts";

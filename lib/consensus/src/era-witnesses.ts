@@ -1,5 +1,5 @@
 /**
- * The way back when a quorum has its data, but every election fails (docs/internals/decisions/0033). A node that has every commit
+ * The way back when a quorum has its data, but every election fails (docs/internals/decisions.md#0033-eras). A node that has every commit
  * begins an era alone, which needs no connection between two servers. The other nodes of that quorum are its witnesses.
  * Storing the era fences them for good, and only then are the logs compared, so no leader can commit in between.
  */

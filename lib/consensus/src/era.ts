@@ -1,5 +1,5 @@
 /**
- * Going on without a quorum (docs/internals/decisions/0033). An operator gives up some nodes, and the others, the founders, begin
+ * Going on without a quorum (docs/internals/decisions.md#0033-eras). An operator gives up some nodes, and the others, the founders, begin
  * a new era: a ruleset of their own, and an ordinary election that ignores all older rulesets. I1 to I9 hold within an
  * era. Across eras, I2 is given up for what no founder had. era-plan.ts decides who the founders are.
  */

@@ -15,7 +15,7 @@ export const postgresStates = [
 ] as const;
 export type PostgresState = (typeof postgresStates)[number];
 
-/** What the extension says about itself (docs/internals/control-socket.md). */
+/** What the extension says about itself (sidecar/control-socket.md). */
 export const extensionStates = [
   "starting",
   "fenced",

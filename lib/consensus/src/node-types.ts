@@ -57,7 +57,7 @@ export type NodeRequest =
     }
   | { readonly kind: "quiesce"; readonly term: Term; readonly on: boolean; readonly timeoutMs: number };
 
-/** One command of docs/internals/control-socket.md; the shell adds the conninfo of `leader` and `from`. */
+/** One command of sidecar/control-socket.md; the shell adds the conninfo of `leader` and `from`. */
 export type ControlCommand =
   | { readonly cmd: "fence"; readonly term: Term }
   | { readonly cmd: "follow"; readonly term: Term; readonly leader: NodeId; readonly member: boolean }
@@ -118,7 +118,7 @@ export type NodeRefusalCode =
 export type NodeRefusal = {
   readonly code: NodeRefusalCode;
   readonly message: string;
-  /** Of docs/internals/control-socket.md, when Postgres refused. */
+  /** Of sidecar/control-socket.md, when Postgres refused. */
   readonly controlCode?: string;
   readonly promised: Promised | null;
   readonly incarnation: string | null;

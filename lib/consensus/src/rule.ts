@@ -122,7 +122,7 @@ class RuleReader {
   }
 }
 
-/** Reads the compact text of docs/internals/control-socket.md: `2(n1,n2,n3)`. */
+/** Reads the compact text of sidecar/control-socket.md: `2(n1,n2,n3)`. */
 export function parseRule(text: string): ParsedRule {
   const reader = new RuleReader(text);
   try {

@@ -1,5 +1,5 @@
 /**
- * A node's part in scale to zero (docs/internals/decisions/0029). Within one term a node only goes forward: awake, suspended,
+ * A node's part in scale to zero (docs/internals/decisions.md#0029-suspension-is-a-stopped-postgres). Within one term a node only goes forward: awake, suspended,
  * waking. The next promise ends all of it. So a late request can't undo a wake. Nothing here is safety: to the
  * protocol, a suspended node is one whose Postgres is down.
  */

@@ -1,5 +1,5 @@
 /**
- * docs/internals/other-tools.md says what becomes of everything that other tools call a problem: no code may be
+ * lib/consensus/other-tools.md says what becomes of everything that other tools call a problem: no code may be
  * missing, and the rows that the page names must exist.
  */
 import { readFileSync } from "node:fs";
@@ -24,7 +24,7 @@ const multiorch = `
   PrimaryMisconfigured PrimaryNotAcceptingWrites PrimaryRevoked ReplicaIsWritable ReplicaLagging ReplicaMisconfigured
   ReplicaNotInStandbyList ReplicaNotReplicating ReplicaWrongPrimary ShardNeedsBootstrap StalePrimary`;
 
-const page = readFileSync(new URL("../../../docs/internals/other-tools.md", import.meta.url), "utf8");
+const page = readFileSync(new URL("../other-tools.md", import.meta.url), "utf8");
 const [table = ""] = page.split("<!-- other tools -->")[1]?.split("<!-- /other tools -->") ?? [];
 const named = new Set([...table.matchAll(/`([^`]+)`/g)].map(([, name = ""]) => name));
 const codes = new Set(`${vtorc} ${multiorch}`.trim().split(/\s+/));

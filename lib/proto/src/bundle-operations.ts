@@ -1,4 +1,4 @@
-/** The rows of operations.ts for the bundles of extensions (docs/internals/decisions/0060). */
+/** The rows of operations.ts for the bundles of extensions (docs/internals/decisions.md#0060-bundles-are-rows-and-a-setting). */
 import { bundleManifestSchema, bundleNameSchema } from "@quorate/config/bundle.ts";
 import { listedBundleSchema, sha256Schema } from "@quorate/config/bundles/list.ts";
 import { z } from "zod";

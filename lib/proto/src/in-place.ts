@@ -1,4 +1,4 @@
-/** The operations of a major upgrade in place (docs/internals/decisions/0023). */
+/** The operations of a major upgrade in place (docs/internals/decisions.md#0023-upgrade-in-place). */
 import { listedBundleSchema } from "@quorate/config/bundles/list.ts";
 import { z } from "zod";
 

@@ -1,5 +1,5 @@
 /**
- * Where each shard's log ends in a restore of all shards to one moment (docs/internals/decisions/0037-cuts-between-points.md).
+ * Where each shard's log ends in a restore of all shards to one moment (docs/internals/decisions.md#0037-cuts-between-points).
  * The moment lies between two common restore points. Each log is first cut by its own clock. Then a cut moves back
  * while it has a record that depends on one beyond another cut. So wrong clocks cost precision, and nothing else.
  *

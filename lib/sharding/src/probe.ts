@@ -1,5 +1,5 @@
 /**
- * What the other shards' answers to a probe mean together (docs/internals/decisions/0036-write-then-probe.md). A shard that has
+ * What the other shards' answers to a probe mean together (docs/internals/decisions.md#0036-write-then-probe). A shard that has
  * written values of a unique index asks whether any other shard has one of them, committed or not.
  */
 

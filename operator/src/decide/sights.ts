@@ -118,7 +118,7 @@ export function claimFacts(claim: V1PersistentVolumeClaim, nowMs = 0): ClaimFact
 }
 
 /** The last words of a pod whose node can't even start. No sidecar reports its disk. */
-// Frozen text: programs read it (docs/internals/errors-in-code.md).
+// Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
 export const fullWords = (totalBytes: number): string => `its volume of ${totalBytes} bytes is full`;
 
 export function fullDisk(pod: PodFacts | undefined): NodeFacts["disk"] {

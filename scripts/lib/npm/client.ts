@@ -32,6 +32,6 @@ export function reduceToClient(root: string): ReadonlySet<string> {
       remove(file);
     }
   }
-  ["extension", "sql", "../deploy", "../docs/internals/evidence"].forEach(remove);
+  ["extension", "sql", "../deploy"].forEach(remove);
   return packages;
 }

@@ -122,7 +122,7 @@ async function connectAt(
     return client;
   } catch (error) {
     end();
-    // Frozen text: programs read it (docs/internals/errors-in-code.md).
+    // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
     throw new Error(`can't connect to ${server.name}`, { cause: error });
   }
 }

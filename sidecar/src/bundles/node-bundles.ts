@@ -1,5 +1,5 @@
 /**
- * Keeps this node's Postgres in line with the bundles that the cluster's settings list (docs/internals/decisions/0060). It gets
+ * Keeps this node's Postgres in line with the bundles that the cluster's settings list (docs/internals/decisions.md#0060-bundles-are-rows-and-a-setting). It gets
  * their files, makes the view before each start, and restarts a Postgres that has missed a rollout. On the leader it
  * also keeps the bundles in the database. In a cluster without bundles it has no timer and no files.
  */

@@ -1,6 +1,6 @@
 /**
  * Reads the node's Postgres every few seconds. The readings give the warnings of `quorate status` and the metrics, and
- * every `sampleMs` they become one sample of the history (docs/internals/decisions/0057).
+ * every `sampleMs` they become one sample of the history (docs/internals/decisions.md#0057-history-on-each-node).
  */
 import { messageOf } from "@quorate/common";
 import { Ticker, untilBeatMs } from "@quorate/common/ticker.ts";

@@ -1,4 +1,4 @@
-/** One node's part in a major upgrade in place: a two-phase commit of new data directories (docs/internals/decisions/0023). */
+/** One node's part in a major upgrade in place: a two-phase commit of new data directories (docs/internals/decisions.md#0023-upgrade-in-place). */
 import { messageOf, type PostgresOwner } from "@quorate/common";
 import { Ticker } from "@quorate/common/ticker.ts";
 import { majorOfNode } from "@quorate/config/majors.ts";

@@ -1,4 +1,4 @@
-/** What a node decides during a major upgrade in place (docs/internals/decisions/0023). Pure. */
+/** What a node decides during a major upgrade in place (docs/internals/decisions.md#0023-upgrade-in-place). Pure. */
 import type { NodeStatus } from "@quorate/proto";
 import type { InPlacePhase, InPlacePlan } from "@quorate/proto/in-place.ts";
 

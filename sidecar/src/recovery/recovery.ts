@@ -1,5 +1,5 @@
 /**
- * Going on without a quorum, for `cluster recover` and `region promote` (docs/internals/decisions/0033). The operator's decision is
+ * Going on without a quorum, for `cluster recover` and `region promote` (docs/internals/decisions.md#0033-eras). The operator's decision is
  * one write of this node's record, which names the new era. From then on the sidecars go on by themselves, also after a
  * restart: all founders store it, the first of them holds the election, and the new leader commits that record.
  */

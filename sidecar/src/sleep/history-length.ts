@@ -1,4 +1,4 @@
-/** Postgres reads its whole history many times in a leader change (docs/internals/evidence/suspend.md). */
+/** Postgres reads its whole history many times in a leader change. */
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { historyFileName } from "@quorate/backup/wal-archive.ts";

@@ -1,5 +1,5 @@
 /**
- * The order of a suspension (docs/internals/decisions/0064). The leader of each shard is a party, and a cluster without shards has
+ * The order of a suspension (docs/internals/decisions.md#0064-shards-sleep-and-lend). The leader of each shard is a party, and a cluster without shards has
  * only one. No party takes a step before all have taken the previous one, so none stops while another may still refuse.
  */
 import { messageOf } from "@quorate/common";

@@ -1,5 +1,5 @@
 /**
- * Keeps a machine's ca.pem, the authority's key and its own certificates up to date (docs/internals/decisions/0032). Revocations
+ * Keeps a machine's ca.pem, the authority's key and its own certificates up to date (docs/internals/decisions.md#0032-revocations-are-generations). Revocations
  * come from the cluster's record. A newer authority comes from another node, because the record has no keys.
  */
 import { existsSync, readFileSync } from "node:fs";

@@ -1,5 +1,5 @@
 /**
- * A model of a patched Postgres with the extension, as docs/internals/control-socket.md promises it: log, fence, grant,
+ * A model of a patched Postgres with the extension, as sidecar/control-socket.md promises it: log, fence, grant,
  * term record, quorum, replay limit, restart. It decides nothing that the sidecar should decide.
  *
  * This file has the control socket, and connects the parts in postgres/.
@@ -38,7 +38,7 @@ export class Postgres {
   private readonly reads: StandbyReads;
   fenceTerm = 0;
   /**
-   * `sessions`: it is in one of the states of docs/internals/elections.md, in which it accepts no session, but peers.
+   * `sessions`: it is in one of the states of docs/internals/protocol.md#what-an-election-needs, in which it accepts no session, but peers.
    * `logins`: it refuses peers, for a reason that nobody has foreseen.
    */
   refuses: "sessions" | "logins" | null = null;

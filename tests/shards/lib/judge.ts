@@ -1,6 +1,13 @@
 /**
  * Whether two answers are the same. The comparison is in lib/sharding/src/replay/answers.ts, and this file adds what
- * is known of the random requests. docs/internals/evidence/shards.md lists all that may differ.
+ * is known of the random requests. These may differ:
+ * - the order of rows without ORDER BY, and how COPY TO cuts its data;
+ * - ids of tables and types, and values of sequences;
+ * - what precedes an error, its detail, hint, position and context, and which of several faulty rows it names;
+ * - the last answer before a commit that fails at Sync;
+ * - on PostgreSQL 17, the report of search_path and the warning about a SET outside a transaction block;
+ * - a refusal of a statement that was made to be doubtful, or of a write that needs a single table of another shard;
+ * - above READ COMMITTED, the 40001 of a function that needs a shard on which its transaction has no snapshot.
  */
 import { major } from "@quorate/lab/version.ts";
 import { type Answer, areSame, isRefusalCode, tolerateFailure } from "@quorate/sharding/replay/index.ts";

@@ -8,7 +8,7 @@ export type Tally = {
   readonly counts: Record<string, number>;
   /** By their messages. */
   readonly refusals: Cases;
-  /** Answers that differed in a way that docs/internals/evidence/shards.md allows. */
+  /** Answers that differed in a way that judge.ts allows. */
   readonly tolerated: Cases;
 };
 

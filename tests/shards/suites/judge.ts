@@ -27,7 +27,7 @@ const usage = `Usage: npx node tests/shards/suites/judge.ts --suite NAME [option
   --details       prints the statements that were refused or excused, too
 
 It fails on a wrong answer, and on an error that is no refusal.
-docs/internals/evidence/reads.md says how answers are compared.`;
+An answer is excused if it shows plans, catalogs or times, or depends on the order of rows.`;
 
 const { values: options, positionals: wanted } = parseArgs({
   allowPositionals: true,

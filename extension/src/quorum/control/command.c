@@ -1,7 +1,7 @@
 /*-------------------------------------------------------------------------
  *
  * command.c
- *	  The commands of the control socket (docs/internals/control-socket.md).
+ *	  The commands of the control socket (sidecar/control-socket.md).
  *
  * A request is parsed and executed in its own memory context; what is wrong
  * with it ends as an error response and never ends the worker.  A command

@@ -5,7 +5,7 @@
  *
  * A background worker without database that starts with the postmaster, long
  * before SQL is possible, and through which a sidecar grants and withdraws
- * what this server may do (docs/internals/control-socket.md).  One loop over a wait
+ * what this server may do (sidecar/control-socket.md).  One loop over a wait
  * event set, nothing in it blocks: a command that must wait for something is
  * kept as an operation (operation.c) and looked at again each time the loop
  * turns.  Input and output of each client are bounded.

@@ -465,7 +465,7 @@ io_bytes(void)
 	return sum;
 }
 
-/* The object "status" of docs/internals/control-socket.md */
+/* The object "status" of sidecar/control-socket.md */
 void
 quorate_status_json(StringInfo buf, bool stopping)
 {

@@ -19,7 +19,7 @@
  *	statement_end.c	Send the gateway what the client's statement has left for it.
  *	functions.c	A function's SELECT that needs the rows of all shards.
  *
- * docs/internals/decisions/0053-calls.md has the reasons, and docs/internals/shard-protocol.md the messages.
+ * docs/internals/decisions.md#0053-calls has the reasons, and gateway/shard-protocol.md the messages.
  *
  *-------------------------------------------------------------------------
  */

@@ -15,7 +15,7 @@
  *	moment.c	Have it done at PostgreSQL's moment, if something can tell.
  *	steps.c		Do this shard's part of the work.
  *
- * docs/internals/decisions/0065-far-foreign-keys.md has the reasons.
+ * docs/internals/decisions.md#0065-far-foreign-keys has the reasons.
  *
  *-------------------------------------------------------------------------
  */

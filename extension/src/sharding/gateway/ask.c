@@ -8,7 +8,7 @@
  * That backend puts the answer into the asker's seat in shared memory.  A seat is
  * always there, so a short answer needs no segment.  A long one goes through delivery.c.
  *
- * docs/internals/shard-protocol.md lists the questions.
+ * gateway/shard-protocol.md lists the questions.
  *
  * Runs in client backends of a shard.  Locks: a spinlock for each seat.
  *

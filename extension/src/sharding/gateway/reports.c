@@ -4,7 +4,7 @@
  *	  Tell the gateway something, without waiting for an answer.
  *
  * Each of these is a notice of level INFO with the code QR014, which the gateway
- * keeps from its client.  docs/internals/shard-protocol.md lists the messages of
+ * keeps from its client.  gateway/shard-protocol.md lists the messages of
  * the three channels.
  *
  * Runs in client backends of a shard.  No locks.

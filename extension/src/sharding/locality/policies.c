@@ -26,7 +26,7 @@
  * A policy may read other sharded tables if it needs only rows that are on the
  * shard of its own row.  planner/places.c decides that.
  *
- * docs/internals/decisions/0052-policies-route.md has the reasons.
+ * docs/internals/decisions.md#0052-policies-route has the reasons.
  *
  * Runs in client backends of a shard.  Locks: those of the statement's tables,
  * which quorate.policy_key() releases before it returns.
@@ -374,7 +374,7 @@ rewritten(const char *text, ArrayType *types)
 	return list_length(queries) == 1 ? linitial_node(Query, queries) : NULL;
 }
 
-/* docs/internals/shard-protocol.md describes the answer. */
+/* gateway/shard-protocol.md describes the answer. */
 static char *
 describe_pins(const char *text, ArrayType *types)
 {

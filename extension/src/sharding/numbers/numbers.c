@@ -5,11 +5,11 @@
  *
  * Each shard counts transactions and WAL for itself, and a client must not take
  * those numbers for the database's.  planner/substitutes.c sends the calls here.
- * See docs/internals/decisions/0048-numbers-of-the-database.md.
+ * See docs/internals/decisions.md#0048-numbers-of-the-database.
  *
  * A substitute asks the gateway in the middle of the statement
  * (gateway/ask.c).  gateway/src/shards/questions/numbers.ts answers these questions,
- * and docs/internals/shard-protocol.md lists them.
+ * and gateway/shard-protocol.md lists them.
  *
  * Sessions without a gateway, those that have asked for one shard, and the
  * gateway's own questions get PostgreSQL's function unchanged.

@@ -16,7 +16,7 @@
  *	notes.c				Keep what the planner hook has found out with the plan.
  *	ids.c				Refuse oid values that identify objects, because those differ between shards.
  *
- * docs/internals/decisions/0019-every-shard-splits.md has the whole way of a statement.
+ * docs/internals/decisions.md#0019-every-shard-splits has the reasons.
  *
  *-------------------------------------------------------------------------
  */

@@ -19,7 +19,7 @@
  *	"loose", "apart"	see orphans/loose_links.c
  *	"copies" ...	see transaction/copies.c
  *
- * docs/internals/shard-protocol.md lists all of them.
+ * gateway/shard-protocol.md lists all of them.
  *
  * Runs in client backends of a shard.  No locks.
  *

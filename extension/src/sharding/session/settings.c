@@ -9,7 +9,7 @@
  * whereas it can't see what a function does.  In addition, the session must be a
  * superuser's, or have shown the gateways' key when it began.  The settings that the
  * guards read may also come from the gateway's own call of set_config().
- * docs/internals/shard-protocol.md says what each setting means.
+ * gateway/shard-protocol.md says what each setting means.
  *
  * Runs in client backends.  Locks: a spinlock for each backend's branch name.
  *

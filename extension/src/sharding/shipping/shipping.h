@@ -15,7 +15,7 @@
  *	carried.c		Remember the rows that have only moved along with their parents.
  *	parted.c		Let a linked row and its parent get their new key one after the other.
  *
- * docs/internals/decisions/0054-keys-change.md has the reasons.
+ * docs/internals/decisions.md#0054-keys-change has the reasons.
  *
  *-------------------------------------------------------------------------
  */

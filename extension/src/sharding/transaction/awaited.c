@@ -23,7 +23,7 @@
  * needs its rows waits, and fails if the part commits (rule 5 of serializable.c).
  *
  * A snapshot's token names its list of awaited parts, so copies share the list.
- * See docs/internals/decisions/0046-readers-wait-at-the-row.md.
+ * See docs/internals/decisions.md#0046-readers-wait-at-the-row.
  *
  * Runs in a gateway's backends on a shard's leader.  Locks: the LWLock of the
  * stamps, shared, which is released before a wait for a transaction ID.

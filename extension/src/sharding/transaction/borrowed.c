@@ -12,7 +12,7 @@
  *
  * Step 4 only hides.  So whatever the leader has sent, no running transaction is
  * taken for an aborted one, which would leave wrong hint bits.
- * See docs/internals/decisions/0064-shards-sleep-and-lend.md.
+ * See docs/internals/decisions.md#0064-shards-sleep-and-lend.
  *
  * Runs in client backends of a shard.  Locks: none of its own.
  *

@@ -21,7 +21,7 @@
  *	5. A transaction without a shared snapshot fails if it needs a row of a
  *	   distributed one that was prepared when it took its snapshot (awaited.c).
  *
- * docs/internals/decisions/0050-serializable-over-shards.md has the proof, and
+ * lib/sharding/serializable.md has the proof, and
  * test-tools/sim/src/shards/predicates.ts is a model of this file.
  *
  * Runs in client backends of a shard's leader.  Locks: SerializableXactHashLock

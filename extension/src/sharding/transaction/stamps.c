@@ -20,7 +20,7 @@
  * its gateway tries a later T.  Else it waits for those in flight whose bound is
  * at most T, and adds those to the snapshot whose stamp is at most T.  They had
  * done all their work before the snapshot, so it shows all that they have seen.
- * snapshots.c does that.  See docs/internals/decisions/0018-one-snapshot-over-shards.md.
+ * snapshots.c does that.  See docs/internals/decisions.md#0018-one-snapshot-over-shards.
  *
  * A gateway gives its orders by SET LOCAL quorate.stamp = 'verb number':
  *

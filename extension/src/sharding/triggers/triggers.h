@@ -15,7 +15,7 @@
  *	holders.c	Get a shard's transition tables for a row trigger that fires only on other shards.
  *	references.c	Let the waiting triggers of a reference table fire on all its copies in step.
  *
- * docs/internals/decisions/0071-triggers-wait.md has the reasons.
+ * docs/internals/decisions.md#0071-triggers-wait has the reasons.
  *
  *-------------------------------------------------------------------------
  */

@@ -4,7 +4,7 @@
  *	  Unique indexes without the key hold over all shards.
  *
  * A shard writes its row, and then has the others look for the value: that is
- * a probe.  docs/internals/decisions/0036-write-then-probe.md says why this is enough.
+ * a probe.  docs/internals/decisions.md#0036-write-then-probe says why this is enough.
  *
  *	indexes.c	Which indexes need a probe, and the values that a row has in them.
  *	collect.c	Collect the values that a statement has written.

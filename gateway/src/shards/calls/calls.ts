@@ -1,6 +1,6 @@
 /**
  * A function or trigger hands the gateway a statement that needs other shards. The gateway runs it like a client's, in
- * the same transaction, while the calling backend waits and serves. See docs/internals/decisions/0053-calls.md.
+ * the same transaction, while the calling backend waits and serves. See docs/internals/decisions.md#0053-calls.
  */
 
 import type { ShardName } from "@quorate/sharding";

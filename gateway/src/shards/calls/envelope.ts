@@ -1,4 +1,4 @@
-/** The formats of a call. extension/src/sharding/calls/ is the other end, and docs/internals/shard-protocol.md describes them. */
+/** The formats of a call. extension/src/sharding/calls/ is the other end, and gateway/shard-protocol.md describes them. */
 import { createHash, createHmac } from "node:crypto";
 import type { Parameter } from "@quorate/sharding";
 import { int32Bytes } from "@quorate/wire/build.ts";

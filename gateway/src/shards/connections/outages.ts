@@ -1,6 +1,6 @@
 /**
  * Which shards can answer in home's place. The sidecars may not report a leader that hangs, or whose machine is lost, so
- * home also counts as down while the gateway's own questions get no answer. See docs/internals/decisions/0059-without-home.md.
+ * home also counts as down while the gateway's own questions get no answer. See docs/internals/decisions.md#0059-without-home.
  */
 import type { ShardName } from "@quorate/sharding";
 import type { Shared } from "../../cluster/shared.ts";

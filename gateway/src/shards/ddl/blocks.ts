@@ -1,7 +1,7 @@
 /**
  * A DO block that writes rows of other shards, or whose definitions depend on rows. Home runs it, and its statements become
  * calls. If the session's settings allow no calls, home has the gateway repeat on the other shards what they must do, too:
- * see extension/src/sharding/ddl/blocks.c, and docs/internals/decisions/0053-calls.md for why that stays.
+ * see extension/src/sharding/ddl/blocks.c, and docs/internals/decisions.md#0053-calls for why that stays.
  */
 import { type LoadedMap, planStatement, type Route, type ShardName, type ShardPlan } from "@quorate/sharding";
 import { cancelled, unsupported } from "../connections/messages.ts";

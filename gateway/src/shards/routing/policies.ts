@@ -3,7 +3,7 @@
  *
  * The gateway doesn't read policies. It asks a shard which tables are pinned for this session, and to which key, and keeps
  * the answer while nothing that it knows of has changed. The shard that runs the statement checks that answer again, so an
- * outdated one costs a retry and never gives a wrong result. See docs/internals/decisions/0052-policies-route.md.
+ * outdated one costs a retry and never gives a wrong result. See docs/internals/decisions.md#0052-policies-route.
  */
 import {
   type KeyHash,
@@ -27,7 +27,7 @@ type Context = RoutingContext & {
   askShard(shard: ShardName, sql: string): Promise<readonly Row[]>;
 };
 
-/** Of `quorate.policy_key()`, see docs/internals/shard-protocol.md. */
+/** Of `quorate.policy_key()`, see gateway/shard-protocol.md. */
 type Answer = {
   readonly tables: readonly (readonly string[])[];
   readonly name: string;

@@ -1,6 +1,6 @@
 /**
  * The AFTER triggers of a write on several shards wait until all its parts are written. A shard reports them as far work,
- * so far-keys.ts has them fired. See docs/internals/decisions/0071-triggers-wait.md.
+ * so far-keys.ts has them fired. See docs/internals/decisions.md#0071-triggers-wait.
  */
 import type { ShardSession } from "../connections/shard-session.ts";
 import type { TransactionContext } from "./context.ts";

@@ -1,6 +1,6 @@
 /**
  * The list of the bundles that a cluster uses. It is one of the cluster's settings, so that it is rolled out, taken
- * back, restored and passed to new shards like the others (docs/internals/decisions/0060). Pure.
+ * back, restored and passed to new shards like the others (docs/internals/decisions.md#0060-bundles-are-rows-and-a-setting). Pure.
  */
 import { z } from "zod";
 import type { Settings } from "../postgres-settings.ts";

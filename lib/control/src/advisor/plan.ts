@@ -128,7 +128,7 @@ async function sampledPlacement(reader: Reader, catalog: Catalog, tenant: Tenant
 
 export async function planWith(reader: Reader, options: PlanOptions): Promise<Plan> {
   const { database } = reader;
-  // Frozen text: programs read it (docs/internals/errors-in-code.md).
+  // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
   say(`reading the catalogs of database "${database}"`);
   const catalog = new Catalog(await readFacts(reader));
   say(`looking for tenants in ${counted(catalog.tables.size, "table")}`);

@@ -30,7 +30,7 @@ function tenantLines({ tenant, candidates, tenantTables, largestTenant }: Advice
   }
   const others = candidates.filter((each) => tenantText(each) !== tenantText(tenant));
   return [
-    // Frozen text: programs read it (docs/internals/errors-in-code.md).
+    // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
     `Tenants: ${tenantText(tenant)}. ${tenantTables.sharded} of their ${counted(tenantTables.all, "table")} can be sharded.` +
       (largestTenant === null ? "" : ` The largest tenant has ${percent(largestTenant)} of the rows.`),
     ...others.map((each) => `  or ${tenantText(each)}, with ${counted(each.tables, "table")}`),

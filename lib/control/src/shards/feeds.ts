@@ -1,4 +1,4 @@
-/** Change feeds go on when a shard comes or goes (docs/internals/decisions/0040-one-change-feed.md). */
+/** Change feeds go on when a shard comes or goes (docs/internals/decisions.md#0040-one-change-feed). */
 
 import { poll } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";

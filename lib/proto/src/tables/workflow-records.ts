@@ -7,7 +7,7 @@ export const unfinishedWorkflowsSql = (
   where state not in ('complete', 'cancelled') and (identifier = (pg_control_system()).system_identifier or kind = 'materialize')`;
 
 /** When the materializer dies, the sidecar records a problem with this prefix for all unfinished workflows. */
-// Frozen text: programs read it (docs/internals/errors-in-code.md).
+// Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
 export const crashPrefix = "the materializer has crashed";
 
 /** The materializer tells its sidecar why it is about to end. */

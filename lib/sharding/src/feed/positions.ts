@@ -1,4 +1,4 @@
-/** Marks, positions and checkpoints of a change feed (docs/internals/decisions/0040-one-change-feed.md). */
+/** Marks, positions and checkpoints of a change feed (docs/internals/decisions.md#0040-one-change-feed). */
 import type { ShardName } from "../map.ts";
 
 /** A place in one shard's log, or a position of the feed. */

@@ -4,7 +4,7 @@
  * rows of the key in one argument, and nothing that could tell one shard from another, the call starts on that key's shard.
  *
  * The function stays an undeclared one for the shard, which checks the keys of each statement as it does at home.
- * See docs/internals/decisions/0053-calls.md.
+ * See docs/internals/decisions.md#0053-calls.
  */
 import type { FuncCall, Node, RangeVar } from "libpg-query";
 import { builtInNamed } from "../built-ins.ts";

@@ -1,5 +1,5 @@
 /**
- * Pure: SQL that carries a shard's map into another major version (docs/internals/decisions/0023). pg_upgrade refuses the columns of
+ * Pure: SQL that carries a shard's map into another major version (docs/internals/decisions.md#0023-upgrade-in-place). pg_upgrade refuses the columns of
  * our tables that name functions and schemas, and no dump has their rows or our internal triggers. So the map is saved
  * by names, and the new data gets the extension anew. All of it is for a superuser with the search path pg_catalog.
  */

@@ -25,7 +25,7 @@ export async function readAccounts({ spec }: Import, side: Side, session: pg.Cli
   for (const { name, logsIn, attributes, verifier } of roles) {
     add(`role ${here(name)}`, isOwn(here(name)) ? "" : `${logsIn} ${attributes}`, here(name));
     if (side === "new" || verifier !== undefined) {
-      // Frozen text: it is a key, which is stored and matched (docs/internals/errors-in-code.md).
+      // Frozen text: it is a key, which is stored and matched (docs/internals/formats.md#errors-in-code).
       add(`password of ${here(name)}`, isOwn(here(name)) ? "" : String(verifier), here(name));
     }
   }
@@ -42,7 +42,7 @@ export async function readAccounts({ spec }: Import, side: Side, session: pg.Cli
   ]) {
     const name = spelled.toLowerCase();
     if (role === null && !name.startsWith("quorate")) {
-      // Frozen text: it is a key, which is stored and matched (docs/internals/errors-in-code.md).
+      // Frozen text: it is a key, which is stored and matched (docs/internals/formats.md#errors-in-code).
       add(`setting ${name} of the database`, plainValue(name, value));
     } else if (role !== null && spec.upgradeOf === undefined && !name.startsWith("quorate")) {
       add(`setting ${name} of ${here(role)}`, plainValue(name, value), here(role));
@@ -53,7 +53,7 @@ export async function readAccounts({ spec }: Import, side: Side, session: pg.Cli
     const rights = grants
       .filter(({ role }) => role === null || !isOwn(here(role)))
       .map(({ role, right, mayGrant }) => `${role && here(role)} ${right} ${mayGrant}`);
-    // Frozen text: it is a key, which is stored and matched (docs/internals/errors-in-code.md).
+    // Frozen text: it is a key, which is stored and matched (docs/internals/formats.md#errors-in-code).
     add("rights on the database", [here(owner), ...rights.sort()].join());
   }
   return accounts;

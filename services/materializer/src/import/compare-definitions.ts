@@ -116,7 +116,7 @@ async function ofAddedExtensions(
     .filter(({ schema }) => schema !== "public" && !(`schema ${schema}` in now.old))
     .flatMap(({ schema, quotedSchema }) => [
       `schema ${schema}`,
-      // Frozen text: it is a key, which is stored and matched (docs/internals/errors-in-code.md).
+      // Frozen text: it is a key, which is stored and matched (docs/internals/formats.md#errors-in-code).
       `rights on schema ${quotedSchema}`,
       `comment on schema ${quotedSchema}`,
     ]);

@@ -41,7 +41,7 @@ function nameOf({ type, schema, name }: Entry): string {
   if (type === "ACL" || type === "COMMENT") {
     const [, kind = "", object = name] = /^((?:[A-Z]+ )+)(.*)$/s.exec(name) ?? [];
     if (type === "ACL" && (kind === "TABLE " || kind === "COLUMN ")) {
-      // Frozen text: it is a key, which is stored and matched (docs/internals/errors-in-code.md).
+      // Frozen text: it is a key, which is stored and matched (docs/internals/formats.md#errors-in-code).
       return `rights on ${within}${kind === "TABLE " ? object : object.replace(/\.("[^"]*"|[^."]*)$/, "")}`;
     }
     return `${type === "ACL" ? "rights" : "comment"} on ${kind.toLowerCase()}${within}${object}`;

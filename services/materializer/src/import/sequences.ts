@@ -167,7 +167,7 @@ export class SequenceFollower {
     } catch (cause) {
       throw cause instanceof pg.DatabaseError
         ? cause
-        : // Frozen text: programs read it (docs/internals/errors-in-code.md).
+        : // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
           new Error(`${this.#it[this.#from].server.name} doesn't answer`, { cause });
     }
   }

@@ -1,5 +1,5 @@
 /**
- * A sharded database in a major upgrade (docs/internals/decisions/0022): one import from each old shard into its twin, all in one
+ * A sharded database in a major upgrade (docs/internals/decisions.md#0022-a-twin-beside-each-node): one import from each old shard into its twin, all in one
  * workflow. Each has its gates, and sees a plain database. Only home's record says which side serves, and only home has a
  * route for gateways. So one commit switches all shards.
  */

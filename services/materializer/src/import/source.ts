@@ -19,7 +19,7 @@ function admitsWithTls(name: string, spec: ImportSpec): Promise<boolean> {
     await client.connect().finally(() => void client.end().catch(() => undefined));
     return config.ssl !== false;
   }).catch((error: unknown) => {
-    // Frozen text: programs read it (docs/internals/errors-in-code.md).
+    // Frozen text: programs read it (docs/internals/formats.md#errors-in-code).
     throw new Error(`can't connect to ${name}`, { cause: error });
   });
 }

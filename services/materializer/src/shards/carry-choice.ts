@@ -1,6 +1,6 @@
 /**
  * Which tables of a reshard are carried: the switch moves their rows one by one, so the rows that stay needn't be copied.
- * That takes time in the pause, unlike an exchange of files (docs/internals/decisions/0062-few-rows-are-carried.md). Pure.
+ * That takes time in the pause, unlike an exchange of files (docs/internals/decisions.md#0062-few-rows-are-carried). Pure.
  */
 
 /** What is known of one table, over all shards. */

@@ -1,4 +1,4 @@
-/** What moves inside a sharded database, and what follows from that for each shard (docs/internals/decisions/0021-shadow-tables.md). */
+/** What moves inside a sharded database, and what follows from that for each shard (docs/internals/decisions.md#0021-shadow-tables). */
 import { hashSql, type KeyType, nullKeyHash } from "@quorate/sharding/key-hash.ts";
 import { hashOfText } from "@quorate/sharding/key-values.ts";
 import type { KeyRange, ShardName } from "@quorate/sharding/map.ts";

@@ -1,4 +1,4 @@
-/** The mover for all that moves inside a database (docs/internals/decisions/0021-shadow-tables.md). */
+/** The mover for all that moves inside a database (docs/internals/decisions.md#0021-shadow-tables). */
 
 import { codeOf, sleep } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding/map.ts";

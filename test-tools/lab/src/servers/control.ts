@@ -1,4 +1,4 @@
-/** A bare client of the control socket (docs/internals/control-socket.md) that can also send what isn't a request. */
+/** A bare client of the control socket (sidecar/control-socket.md) that can also send what isn't a request. */
 import { connect, type Socket } from "node:net";
 
 export type Json = { readonly [key: string]: unknown };

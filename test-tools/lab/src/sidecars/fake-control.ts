@@ -1,5 +1,5 @@
 /**
- * A control socket as docs/internals/control-socket.md describes it, without a Postgres behind it: a small model of a node that
+ * A control socket as sidecar/control-socket.md describes it, without a Postgres behind it: a small model of a node that
  * can be fenced, follow and lead. Its log is a number, its rule is always met.
  */
 import { createServer, type Server, type Socket } from "node:net";

@@ -1,5 +1,5 @@
 /**
- * A model of a reshard that carries rows (docs/internals/decisions/0062-few-rows-are-carried.md). Two shards keep a tenant each, and a
+ * A model of a reshard that carries rows (docs/internals/decisions.md#0062-few-rows-are-carried). Two shards keep a tenant each, and a
  * third tenant goes back and forth between them. Writers, readers, a feed, restores and changes of leaders come in an order
  * that a seed chooses. Streams and the distributed commit have models of their own, so here they are simple.
  */

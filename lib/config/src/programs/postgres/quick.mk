@@ -1,4 +1,4 @@
-# Rules that shorten the build of PostgreSQL (docs/internals/decisions/0010-built-postgres-in-a-cache.md). make reads this file beside
+# Rules that shorten the build of PostgreSQL (docs/internals/decisions.md#0010-built-postgres-in-a-cache). make reads this file beside
 # PostgreSQL's own makefiles. It changes none of their variables, so pg_config and later runs of make know nothing of it.
 
 quick_directory := $(dir $(lastword $(MAKEFILE_LIST)))

@@ -1,4 +1,4 @@
-/** quorate cluster upgrade --major: a new cluster beside the old one (docs/internals/decisions/0022). Every step can be repeated. */
+/** quorate cluster upgrade --major: a new cluster beside the old one (docs/internals/decisions.md#0022-a-twin-beside-each-node). Every step can be repeated. */
 import { messageOf } from "@quorate/common";
 import type { OrderKind } from "@quorate/sharding/workflow.ts";
 import type { Deployment, Shard } from "../../deployment/deployment.ts";

@@ -1,4 +1,4 @@
-/** The steps of an upgrade in place, from the running old cluster to the decision (docs/internals/decisions/0023). */
+/** The steps of an upgrade in place, from the running old cluster to the decision (docs/internals/decisions.md#0023-upgrade-in-place). */
 import { randomBytes } from "node:crypto";
 import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { messageOf } from "@quorate/common";
