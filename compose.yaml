@@ -1,4 +1,4 @@
-# Three nodes on one machine, to try Quorate. docs/containers.md has more.
+# Three nodes on one machine, to try Quorate. docs/install.md has more.
 #
 #   for name in APP_PASSWORD TOKEN_N2 TOKEN_N3; do echo "QUORATE_$name=$(openssl rand -hex 16)"; done > .env
 #   docker build -f Dockerfile.postgres -t quorate .

@@ -1,4 +1,4 @@
-/** `npm run package:deb`: makes only the Debian package, from whatever the clone contains (docs/install-options.md). */
+/** `npm run package:deb`: makes only the Debian package, from whatever the clone contains (docs/install.md). */
 
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";

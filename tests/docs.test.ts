@@ -87,10 +87,11 @@ test("the pages and headings that messages, alerts and comments name exist", asy
   );
 });
 
-test("the table of contents lists every page for users", async (t) => {
+test("the table of contents lists every page for users, except pointers to other pages", async (t) => {
   const index = read("docs/README.md") + read("docs/internals/README.md").replaceAll("](../", "](");
   const unlisted = pages
     .filter((file) => /^docs\/(?!internals\/|README)/.test(file))
+    .filter((file) => !/^# .+\n\nThis is now in /.test(read(file)))
     .filter((file) => !index.includes(`](${file.slice("docs/".length)}`));
   t.same(unlisted, []);
 });
@@ -218,12 +219,12 @@ test("docs/cli.md has the present commands", async (t) => {
   const page = read("docs/cli.md");
   t.equal(page, withCommands(page), "run npm run docs");
   const changed = buildProgram(() => undefined);
-  changed.commands[0]?.option("--novel", "an option that the page lacks");
-  t.match(withCommands(page, changed), "`--novel`: an option that the page lacks", "control");
+  changed.command("novel").description("a command that the page lacks");
+  t.match(withCommands(page, changed), "**`novel`**: a command that the page lacks", "control");
 });
 
-test("docs/capabilities.md has what the operations require", async (t) => {
-  const page = read("docs/capabilities.md");
+test("docs/cli.md has what the operations require", async (t) => {
+  const page = read("docs/cli.md");
   t.equal(page, withCapabilities(page), "run npm run docs");
 });
 

@@ -121,7 +121,7 @@ const scenes: Record<string, readonly Step[]> = {
     ],
   ],
   "what only a block of the gateway's own would hide": [
-    // A sharded session treats a pipeline as 18 does, also on 17 (docs/porting.md).
+    // A sharded session treats a pipeline as 18 does, also on 17 (docs/install.md).
     ...since18<Step>([1, ...run("set local app.x = 1"), ...run("set constraints all deferred"), sync()]),
     "select 1; commit; declare c cursor for select from accounts where id = 2",
     ...["begin; savepoint a; set transaction read only; rollback and chain", add(2), "rollback"],

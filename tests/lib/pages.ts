@@ -12,8 +12,6 @@ export const startPages: readonly string[] = [
   "README.md",
   ...[
     "install",
-    "install-options",
-    "containers",
     "start",
     "kubernetes",
     "import",
@@ -22,7 +20,6 @@ export const startPages: readonly string[] = [
     "gateway-differences",
     "follower-reads",
     "rest",
-    "rest-differences",
     "security",
     "extensions",
     "extension-catalogue",

@@ -1,4 +1,4 @@
-/** Renders the table of docs/capabilities.md from what each operation requires. */
+/** Renders the table of docs/cli.md from what each operation requires. */
 import { type DeploymentKind, unmet } from "@quorate/control/operations/capabilities.ts";
 import { allRows } from "@quorate/control/operations/index.ts";
 import type { Row } from "@quorate/control/operations/row.ts";

@@ -16,8 +16,7 @@ const { check } = new Command("docs")
 
 const tables = await loadTables();
 const references: Readonly<Record<string, (current: string) => string>> = {
-  "docs/capabilities.md": withCapabilities,
-  "docs/cli.md": withCommands,
+  "docs/cli.md": (page) => withCapabilities(withCommands(page)),
   "docs/settings.md": withSidecarSettings,
   "docs/errors.md": () => renderErrorsPage(tables),
 };

@@ -12,7 +12,7 @@ export const materializerErrors = defineErrors({
   },
   materialize_refused: {
     means: "This query can't be materialized, or something prevents that at the moment. Nothing was created.",
-    todo: "Do what the message says. docs/materialize.md lists the queries that work.",
+    todo: "Do what the message says. docs/workflows.md lists the queries that work.",
   },
   move_refused: {
     means:

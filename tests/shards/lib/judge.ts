@@ -53,7 +53,7 @@ export function isRefusal({ error }: Answer, failed: Failed): boolean {
   );
 }
 
-/** Unlike a plain PostgreSQL 17, its shards report `search_path`, and take a pipeline for a block (docs/porting.md). */
+/** Unlike a plain PostgreSQL 17, its shards report `search_path`, and take a pipeline for a block (docs/install.md). */
 const asOn17 = (answer: Answer, { style }: Request): Answer => ({
   ...answer,
   notices: answer.notices.filter(

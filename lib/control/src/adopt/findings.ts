@@ -21,7 +21,7 @@ export const blocks = finding("blocks");
 export const warns = finding("warns");
 
 export const useImport = 'Or use "quorate import", which copies rows instead of files.';
-export const useNewerMinor: string = `Give Quorate a minor release that is as new as the server's (docs/porting.md#a-new-minor). ${useImport}`;
+export const useNewerMinor: string = `Give Quorate a minor release that is as new as the server's (docs/install.md#a-new-minor). ${useImport}`;
 
 /** `own` is this machine's PostgreSQL of the same major version. */
 export function judgeBuild(theirs: Build, own: Build): Finding[] {

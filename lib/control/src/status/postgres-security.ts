@@ -28,7 +28,7 @@ export function securityWarning(version: string): string | undefined {
       : ` PostgreSQL ${pinned.version} has the fixes, and new clusters get it unless you choose another --major.`;
   return (
     `PostgreSQL ${name} lacks the security fixes of ${fixes.day}. ${fixes.risk} ` +
-    `Move to ${major}.${firstMinor} or later as soon as you can get it (docs/porting.md#a-new-minor).${alternative}`
+    `Move to ${major}.${firstMinor} or later as soon as you can get it (docs/install.md#a-new-minor).${alternative}`
   );
 }
 

@@ -1,4 +1,4 @@
-/** quorate materialize: a table that a workflow keeps equal to a query (docs/materialize.md). */
+/** quorate materialize: a table that a workflow keeps equal to a query (docs/workflows.md). */
 import pg from "pg";
 import type { Shard } from "../deployment/deployment.ts";
 import { say } from "../report.ts";

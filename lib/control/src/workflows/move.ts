@@ -1,4 +1,4 @@
-/** quorate move and alter: tables get another key, place or type, while they are used (docs/moving.md). */
+/** quorate move and alter: tables get another key, place or type, while they are used (docs/workflows.md). */
 
 import { addShadowsSql, isShardedSql } from "@quorate/sharding/sql/sharding-extension.ts";
 import pg from "pg";

@@ -1,4 +1,4 @@
-/** The workflow "materialize": a table that stays equal to a query (docs/materialize.md). Its old side serves for ever. */
+/** The workflow "materialize": a table that stays equal to a query (docs/workflows.md). Its old side serves for ever. */
 import { codeOf } from "@quorate/common";
 import type { ShardName } from "@quorate/sharding/map.ts";
 import type { Serving } from "@quorate/sharding/workflow.ts";

@@ -1,4 +1,4 @@
-/** The workflows "move" and "alter": tables get another kind, key or place, or columns of other types (docs/moving.md, docs/alter.md). */
+/** The workflows "move" and "alter": tables get another kind, key or place, or columns of other types (docs/workflows.md). */
 import { z } from "zod";
 import type { Mover, Surroundings } from "../mover.ts";
 import { readingConstants } from "../own-settings.ts";

@@ -1,6 +1,6 @@
 /**
  * Another major version takes the default release's patches, and replaces only the hunks that don't fit it
- * (docs/porting.md). A hunk's name has a hash of its text, so nobody can change a hunk and forget its replacement.
+ * (docs/install.md). A hunk's name has a hash of its text, so nobody can change a hunk and forget its replacement.
  */
 import { createHash } from "node:crypto";
 import { commonErrors } from "@quorate/common";
