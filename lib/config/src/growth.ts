@@ -1,4 +1,4 @@
-/** What the cluster's record and its leader keep of automatic growth (docs/automatic-growth.md). */
+/** What the cluster's record and its leader keep of automatic growth (docs/scale-out.md). */
 import { z } from "zod";
 import { maxShards } from "./topology.ts";
 

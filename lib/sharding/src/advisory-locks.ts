@@ -1,4 +1,4 @@
-/** The keys of the advisory locks that Quorate itself takes on the home shard. docs/gateway-shards.md reserves them. */
+/** The keys of the advisory locks that Quorate itself takes on the home shard. docs/shard-sql.md reserves them. */
 
 /** The first key of all of them is "quor" in ASCII. */
 export const ownLockClass = 1_903_521_650;

@@ -1,5 +1,5 @@
 /**
- * Which ranges the shards get in a reshard (docs/resharding.md). A shard has one range, or none, or only isolated keys.
+ * Which ranges the shards get in a reshard (docs/scale-out.md). A shard has one range, or none, or only isolated keys.
  * Each of those is a range of one hash, cut out of another shard's.
  */
 import { type KeyHash, type KeyType, keyTypes } from "./key-hash.ts";

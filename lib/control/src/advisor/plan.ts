@@ -1,4 +1,4 @@
-/** quorate shard plan: asks a database what lib/sharding/src/advisor/ needs to know (docs/shard-an-application.md). */
+/** quorate shard plan: asks a database what lib/sharding/src/advisor/ needs to know (docs/scale-out.md). */
 import { setFlagsFromString } from "node:v8";
 import { codeOf, formats, stamped } from "@quorate/common";
 import { ownSession } from "@quorate/common/postgres/local-sql.ts";

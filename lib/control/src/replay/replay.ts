@@ -1,4 +1,4 @@
-/** quorate shard replay: runs a recorded workload on copies with and without shards (docs/shard-an-application.md). */
+/** quorate shard replay: runs a recorded workload on copies with and without shards (docs/scale-out.md). */
 import { formatMoment, momentExamples, parseMoment } from "@quorate/common";
 import { type PlanFile, readPlan } from "../advisor/plan-file.ts";
 import type { Shard } from "../deployment/deployment.ts";

@@ -1,4 +1,4 @@
-/** Measures size and load on each shard's leader. Both are bounded samples: see docs/resharding.md. */
+/** Measures size and load on each shard's leader. Both are bounded samples: see docs/scale-out.md. */
 
 import { messageOf } from "@quorate/common";
 import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";

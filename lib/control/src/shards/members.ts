@@ -1,5 +1,5 @@
 /**
- * A shard joins or leaves the maps of all sharded databases (docs/resharding.md). Home's map is the truth. Until it names
+ * A shard joins or leaves the maps of all sharded databases (docs/scale-out.md). Home's map is the truth. Until it names
  * a shard, no gateway uses that shard's copy of the database, so another attempt makes that copy again.
  */
 

@@ -1,4 +1,4 @@
-/** The workflow "reshard": all sharded tables of a database keep their keys, and the shards get other ranges (docs/resharding.md). */
+/** The workflow "reshard": all sharded tables of a database keep their keys, and the shards get other ranges (docs/scale-out.md). */
 
 import { chooseRanges, soleShard } from "@quorate/sharding/ranges.ts";
 import { giveWaySql } from "@quorate/sharding/sql/sharding-extension.ts";
