@@ -91,7 +91,7 @@ test("the table of contents lists every page for users, except pointers to other
   const index = read("docs/README.md") + read("docs/internals/README.md").replaceAll("](../", "](");
   const unlisted = pages
     .filter((file) => /^docs\/(?!internals\/|README)/.test(file))
-    .filter((file) => !/^# .+\n\nThis is now in /.test(read(file)))
+    .filter((file) => !/^(#.+\n\n)+This is now in /.test(read(file)))
     .filter((file) => !index.includes(`](${file.slice("docs/".length)}`));
   t.same(unlisted, []);
 });

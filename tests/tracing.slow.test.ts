@@ -1,5 +1,5 @@
 // needs: postgres
-/** Traces of real clusters, switched on as docs/tracing.md says. */
+/** Traces of real clusters, switched on as docs/monitoring.md says. */
 import { once } from "node:events";
 import https from "node:https";
 import { text } from "node:stream/consumers";

@@ -1,4 +1,4 @@
-# More alert rules, for a fleet: see docs/fleet-monitoring.md. Each one has a case in fleet-alerts.test.yml.
+# More alert rules, for a fleet: see docs/fleet.md. Each one has a case in fleet-alerts.test.yml.
 groups:
   - name: quorate-fleet
     rules:

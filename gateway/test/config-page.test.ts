@@ -68,7 +68,7 @@ test("the table explains every setting, and no other", async (t) => {
 for (const [file, schema] of [
   ["docs/rest.md", restConfigSchema],
   ["docs/security.md", gatewayConfigSchema.shape.logins.unwrap()],
-  ["docs/fleet-gateway.md", gatewayConfigSchema.shape.fleet.unwrap()],
+  ["docs/fleet.md", gatewayConfigSchema.shape.fleet.unwrap()],
 ] as const) {
   test(`${file} has each of its settings, with the default`, async (t) => {
     const [, table = ""] = readFileSync(new URL(`../../${file}`, import.meta.url), "utf8").split(

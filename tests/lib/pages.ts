@@ -22,7 +22,6 @@ export const startPages: readonly string[] = [
     "rest",
     "security",
     "extensions",
-    "extension-catalogue",
   ].map((name) => `docs/${name}.md`),
 ];
 

@@ -9,7 +9,7 @@ export const commonErrors = defineErrors({
   bad_bundle_source: {
     means:
       "The source of the extension is neither a name from the catalogue nor a usable Debian package, source directory or bundle.",
-    todo: "Correct it as the message says (docs/extension-catalogue.md). Nothing was changed.",
+    todo: "Correct it as the message says (docs/extensions.md). Nothing was changed.",
   },
   bad_connection_string: {
     means: "A connection string is neither a postgresql:// URL nor a list like host=… user=….",

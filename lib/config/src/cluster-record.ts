@@ -36,7 +36,7 @@ export const joinedShardsSchema = z.looseObject({
 });
 export type JoinedShards = z.infer<typeof joinedShardsSchema>;
 
-/** Logins of this name are valid only from this generation on (docs/web.md). */
+/** Logins of this name are valid only from this generation on (docs/monitoring.md). */
 export const revocationSchema = z.looseObject({ name: z.string(), generation: z.int().min(1) });
 export type Revocation = z.infer<typeof revocationSchema>;
 

@@ -23,7 +23,7 @@ export const orchestratorConfigSchema = z.strictObject({
   tokenFile: z.string().min(1).optional(),
   /** Show the status to everybody. */
   insecure: z.boolean().default(false),
-  /** Serve the web page and its API (docs/web.md). */
+  /** Serve the web page and its API (docs/monitoring.md). */
   web: z.boolean().default(true),
   httpPort: z.number().int().min(1).max(65_535),
   nodes: z.array(addressSchema).min(1),

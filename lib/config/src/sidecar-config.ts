@@ -120,7 +120,7 @@ export const sidecarConfigSchema = z.strictObject({
   shardsFile: pathSchema.optional(),
   /** What SIGTERM or SIGINT to the sidecar does to its Postgres. */
   onTerminate: z.enum(["stop", "leave"]).default("stop"),
-  /** The leader suspends the cluster after this idle time (docs/suspend.md). */
+  /** The leader suspends the cluster after this idle time (docs/fleet.md). */
   suspendAfterSeconds: z.int().min(1).optional(),
   /** How long a fast stop may write nothing before it becomes an immediate one. */
   stopTimeoutMs: z.number().int().min(100).max(600_000).default(20_000),

@@ -1,5 +1,5 @@
 /**
- * What a node has found out about its own fitness for the next leader change (docs/checks.md, "Checks"). A check
+ * What a node has found out about its own fitness for the next leader change (docs/diagnose.md). A check
  * says itself what its failure stops, so readers need no list of names, and understand the checks of a newer release.
  */
 

@@ -77,7 +77,7 @@ export type Delays = {
 };
 
 /**
- * Scale to zero (docs/suspend.md). `draining`: the leader waits for its sessions to end, and may still give up.
+ * Scale to zero (docs/fleet.md). `draining`: the leader waits for its sessions to end, and may still give up.
  * `suspended`: Postgres stops, or has stopped. `waking`: it runs again, and waits for the next term.
  */
 export const sleepPhases = ["draining", "suspended", "waking"] as const;

@@ -129,7 +129,7 @@ export const cliErrors = defineErrors({
   web_forbidden: {
     means:
       "The login's role doesn't allow the request, or it came from another site, or without TLS from another machine.",
-    todo: "See docs/web.md.",
+    todo: "See docs/monitoring.md#the-web-page.",
   },
   web_login: {
     means: "The login is missing, wrong, expired or revoked.",

@@ -1,4 +1,4 @@
-/** The figures that a node samples for its history (docs/history.md). A later release may add some. */
+/** The figures that a node samples for its history (docs/monitoring.md). A later release may add some. */
 
 export type FigureInfo = {
   readonly label: string;

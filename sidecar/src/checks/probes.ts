@@ -1,5 +1,5 @@
 /**
- * The checks of a node (docs/checks.md, "Checks"), in the order in which they are made. One more entry here is all
+ * The checks of a node (docs/diagnose.md), in the order in which they are made. One more entry here is all
  * that a new check needs: status, explain, health routes, the web page, metrics and leader changes read the list.
  */
 import { sessionsCheck } from "@quorate/consensus";

@@ -1,5 +1,5 @@
 /**
- * Stores the history outside Postgres, as one file of JSON lines for each hour (docs/history.md). Nothing is synced,
+ * Stores the history outside Postgres, as one file of JSON lines for each hour (docs/monitoring.md). Nothing is synced,
  * because other nodes have copies. Each write begins with a newline, so a record that a crash or a full disk has cut off
  * spoils no other. What can't be written waits in memory, where readers find it too.
  *

@@ -20,6 +20,6 @@ export class HistoryLength {
     }
     return this.#counted.timelines < manyTerms
       ? []
-      : [`after ${manyTerms} terms, wakes and failovers become slow: see "Many wakes" in docs/suspend.md`];
+      : [`after ${manyTerms} terms, wakes and failovers become slow: see "Many wakes" in docs/fleet.md`];
   }
 }

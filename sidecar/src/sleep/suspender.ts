@@ -72,7 +72,7 @@ export class Suspender implements Part {
         this.#inTurn(force ? "forced" : "asked", signal),
       );
       if (obstacles.length > 0) {
-        throw refuse(`the cluster stays awake: ${obstacles.join("; ")}. See docs/suspend.md`);
+        throw refuse(`the cluster stays awake: ${obstacles.join("; ")}. See docs/fleet.md#scale-to-zero`);
       }
       return {};
     },

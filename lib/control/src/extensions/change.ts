@@ -274,7 +274,7 @@ async function finish(shards: Shards, verb: "add" | "update", bundle: BundleCont
   const isSharded = shards[0].shard.file.shards !== undefined;
   const { createAsApp, limitWithShards } = findInCatalogue(name) ?? {};
   if (isSharded && limitWithShards !== undefined) {
-    warn(`warning: in a sharded database, ${limitWithShards} (docs/extension-catalogue.md).`);
+    warn(`warning: in a sharded database, ${limitWithShards} (docs/extensions.md).`);
   }
   const main = extensions.find((each) => name.endsWith(each.name)) ?? extensions[0];
   if (createAsApp !== undefined) {

@@ -1,4 +1,4 @@
-/** What `doctor` makes of sessions, locks, vacuum and tables. docs/checks.md lists the thresholds. Pure. */
+/** What `doctor` makes of sessions, locks, vacuum and tables. Pure. */
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { shellWord } from "../shell-word.ts";
 import type {

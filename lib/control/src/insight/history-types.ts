@@ -1,4 +1,4 @@
-/** The input and the result of `quorate history` (docs/history.md). Times in the result are ISO 8601 in UTC. */
+/** The input and the result of `quorate history` (docs/monitoring.md). Times in the result are ISO 8601 in UTC. */
 import type { Figure, FigureInfo } from "@quorate/proto/history-figures.ts";
 
 export type { Figure, FigureInfo };

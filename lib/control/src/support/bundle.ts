@@ -1,4 +1,4 @@
-/** quorate support-bundle: one archive with everything that answers, and a list of what didn't (docs/support.md). */
+/** quorate support-bundle: one archive with everything that answers, and a list of what didn't (docs/diagnose.md). */
 import { mkdir, mkdtemp, open, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import path from "node:path";

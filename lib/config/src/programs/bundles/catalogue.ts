@@ -1,4 +1,4 @@
-/** The extensions that can be added by name, with their pinned sources (docs/extension-catalogue.md). */
+/** The extensions that can be added by name, with their pinned sources (docs/extensions.md). */
 
 /** Replaces a text that must occur in the file. */
 export type Edit = { readonly file: string; readonly from: string; readonly to: string };
