@@ -11,7 +11,7 @@ import { ensurePostgres } from "../../scripts/build-postgres.ts";
 import { startLoadedServer } from "../../scripts/lib/postgres/loaded.ts";
 import { startTestGateway } from "./lib/gateway.ts";
 import { RawClient, readable, wire } from "./lib/raw-client.ts";
-import { answerOf } from "./lib/scene.ts";
+import { answerOf, unsynced } from "./lib/scene.ts";
 
 const port = await freePort();
 const [loaded, plain] = await Promise.all([
@@ -524,4 +524,89 @@ t.test("RESET returns to a startup parameter of Quorate at once", async (t) => {
     await same(pair, `${reset}; ${look}`);
     t.equal(await value(pair[0], "show quorate.report_commit_lsn"), "on");
   }
+});
+
+/** Sends the same messages through the gateway and directly, and compares the answers up to the last ReadyForQuery. */
+async function sameAnswers(test: Test, pair: readonly RawClient[], ...messages: Buffer[]): Promise<void> {
+  const requests = messages.filter((each) => "QS".includes(each.toString("latin1", 0, 1))).length;
+  const [found, wanted] = await Promise.all(
+    pair.map(async (client) => {
+      client.send(...messages);
+      return readable((await client.until(requests)).filter(({ type }) => type !== "S"));
+    }),
+  );
+  test.same(found, wanted);
+}
+
+t.test("a setting that is committed under the tag ROLLBACK stays with its client", async (t) => {
+  const { enter, same } = await pairs(t);
+  const [pair, other] = [await enter(), await enter()];
+  // From PostgreSQL 18 on, it is an implicit block, which can't be prepared on this server.
+  await sameAnswers(
+    t,
+    pair,
+    unsynced("set work_mem = '3MB'"),
+    unsynced("prepare transaction 'x'"),
+    wire.sync(),
+  );
+  await same(other, "show work_mem");
+  await same(pair, "show work_mem");
+});
+
+t.test("a Close that the server has skipped leaves the statement, also beside PREPARE", async (t) => {
+  const { enter, same } = await pairs(t);
+  const pair = await enter();
+  await same(pair, "create table passing (a int)");
+  await sameAnswers(t, pair, wire.parse("s", "select * from passing"), wire.sync());
+  await same(pair, "set search_path = nowhere");
+  await same(pair, "prepare p as select");
+  await sameAnswers(t, pair, wire.describe("P", "none"), wire.closeStatement("s"), wire.sync());
+  await same(pair, "reset search_path");
+  await sameAnswers(t, pair, wire.describe("S", "s"), wire.sync());
+  await sameAnswers(t, pair, wire.closeStatement("s"), wire.sync(), wire.query("deallocate p"));
+  await sameAnswers(t, pair, wire.describe("S", "s"), wire.sync());
+});
+
+t.test("a client doesn't get another one's unnamed statement", async (t) => {
+  const { enter } = await pairs(t);
+  const [pair, other] = [await enter(), await enter()];
+  await sameAnswers(t, other, unsynced("select 'not yours'"), wire.sync());
+  const use = [wire.bind("", ""), wire.execute(""), wire.sync()];
+  await sameAnswers(t, pair, wire.parse("s", "prepare p as select"), ...use);
+});
+
+t.test("statements are named and removed in the order of their messages", async (t) => {
+  const { parse, closeStatement, query, sync } = wire;
+  const use = (name: string) => [wire.bind("", name), wire.execute(""), sync()];
+  const prepare = "prepare p as select 1";
+  const conversations = [
+    [[query(prepare)], [unsynced("discard all"), parse("t", "select 3"), sync()], use("t")],
+    [[query(`deallocate all; ${prepare}`), query("execute p")]],
+    [[query(`select run('${prepare}')`), query("execute p")]],
+    [[unsynced("deallocate all"), unsynced(prepare), ...use("s")]],
+    [[unsynced("select 1 / 0"), unsynced(prepare), sync(), ...use("s")]],
+    [[unsynced("select 1 / 0"), unsynced(prepare), sync(), query("execute s")]],
+    [[unsynced("deallocate all"), unsynced("select 1 / 0"), closeStatement("s"), sync()], use("s")],
+    [[query("select 1 / 0; deallocate all"), closeStatement("t"), ...use("s")]],
+  ];
+  const { enter, same } = await pairs(t);
+  for (const batches of conversations) {
+    const pair = await enter();
+    for (const batch of [[parse("s", "select 2"), sync()], ...batches]) {
+      await sameAnswers(t, pair, ...batch);
+    }
+    pair.forEach((each) => void each.close());
+    const next = await enter();
+    await same(next, "begin; select name from pg_prepared_statements; rollback");
+    next.forEach((each) => void each.close());
+  }
+});
+
+t.test("a setting that RESET ALL overlooks stays with its client", async (t) => {
+  const { enter, same } = await pairs(t);
+  const [pair, other] = [await enter(), await enter()];
+  await same(pair, "set work_mem = '1MB'");
+  await same(pair, "set local work_mem to default; reset all");
+  await same(other, "show work_mem");
+  await same(pair, "show work_mem");
 });

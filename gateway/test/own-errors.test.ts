@@ -327,6 +327,38 @@ t.test("a session ends with its server if its pipeline has committed a temporary
   }
 });
 
+t.test("a pinned session ends with its server, also while a description is asked for", async (t) => {
+  const { setting, client } = await connected(t);
+  await ask(client, parse("", "select 'described'"), sync());
+  await ask(client, parse("t", "create temp table scratch (a int)"), bind("", "t"), execute(""), sync());
+  await loseWith(setting, client, "described", bind("", ""), execute(""), sync());
+  t.equal(outline(await client.until(1)), "57P01");
+});
+
+t.test("a session ends with its server if a part of its DateStyle is known only there", async (t) => {
+  const { setting, client } = await connected(t);
+  await client.query("set datestyle = german");
+  await client.query("begin; set datestyle = ymd; commit and chain");
+  await loseIdle(setting);
+  t.equal(await ask(client, query("rollback")), "57P01");
+});
+
+t.test("a repeated request continues after it has waited for a description", async (t) => {
+  const { setting, client } = await connected(t);
+  await ask(client, parse("b", "begin"), parse("s", "select 1"), sync());
+  await loseWith(setting, client, "S", bind("", "b"), bind("q", "s"), execute("q"), sync());
+  t.equal(outline(await client.until(1)), "SELECT 1 I");
+});
+
+t.test("a BEGIN that was never prepared doesn't fail the request before it", async (t) => {
+  const { setting, client } = await connected(t);
+  await loseWith(setting, client, "begin", parse("b", "begin"), flush());
+  await client.find("E");
+  await ask(client, sync());
+  client.send(extended(insert), unsynced(insert), bind("", "b"), execute(""), sync());
+  t.same([outline(await client.until(2)), await takeRows()], ["INSERT 0 1 I 57P01", 1]);
+});
+
 t.test("a huge error or notice is shortened, and the session goes on", async (t) => {
   const { client } = await connected(t);
   await client.query("begin; savepoint a");

@@ -91,6 +91,14 @@ t.test("COMMIT PREPARED and ROLLBACK PREPARED get their true outcome", async (t)
   stalled.lose();
   t.equal(told(await client.until(2, 60_000)), "E40001 Z E08006 Z", "what was never prepared is rolled back");
 
+  await client.query(`begin; ${insert} /* at once */`);
+  const together = passageOf("/* at once */");
+  together.stall();
+  client.send(query("prepare transaction 'p'; commit prepared 'p' /* lost */"));
+  await poll(() => together.sent.includes("/* lost */"), { what: "the request", timeoutMs: 60_000 });
+  together.lose();
+  t.equal(told(await client.until(1, 60_000)), "E40001 Z", "also if one request has both");
+
   await server.sql("create role stranger login");
   await prepare();
   const stranger = await RawClient.login(gateway.port, { user: "stranger", database: "postgres" });

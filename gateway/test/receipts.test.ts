@@ -82,7 +82,7 @@ async function run({ before = [], send, requests = 1 }: Case, bytes?: number) {
   const answer = await client.until(requests, 60_000);
   const next = told(await client.query("select").catch(() => []));
   client.close();
-  return { answer, adds: (await rows()) - had, next };
+  return { answer, adds: (await rows()) - had, next, hasEnded: !next.includes("Z") };
 }
 
 t.test("what has committed is answered as if nothing had been lost", async (t) => {
@@ -167,6 +167,39 @@ t.test("a request that has committed a part is neither a success nor rolled back
   }
 });
 
+t.test("a request isn't called committed because the one before it has committed and failed", async (t) => {
+  const first = query("begin; insert into t values (1); commit; select 1 / 0");
+  const failed = (await run({ send: [first], adds: 1 })).answer.slice(0, -1);
+  const bytes = failed.reduce((sum, { body }) => sum + 5 + body.length, 0);
+  const { answer, adds } = await run({ send: [first, query("select 2")], requests: 2, adds: 1 }, bytes);
+  t.same([told(answer), adds], ["C C C E22012 Z E40001 Z", 1]);
+});
+
+t.test("no session continues without the state that a lost transaction has committed", async (t) => {
+  const insert = "insert into t values (1)";
+  for (const sets of ["set work_mem = '1MB'", "select set_config('a.' || 'b', 'c', false)"]) {
+    const before = await run({ send: [query(sets), query(insert)], requests: 2, adds: 1 }, 0);
+    t.same([before.hasEnded, before.adds], [true, 1], `${sets}, in an earlier request`);
+    const within = await run({ send: [query(`begin; ${sets}; commit; ${insert}`)], adds: 1 }, 0);
+    t.same([within.hasEnded, within.adds], [true, 1], `${sets}, in the same request`);
+  }
+});
+
+t.test("a session ends if its lost transaction has begun with state that no rollback removes", async (t) => {
+  const sets = "select set_config('a.' || 'b', 'c', false)";
+  for (const before of [
+    ["begin", sets, "commit and chain"],
+    ["begin; create temp table scratch (a int); commit; begin"],
+    ["begin", "select pg_advisory_lock(7)"],
+  ]) {
+    t.ok((await run({ before, send: [query("select 1")], adds: 0 }, 0)).hasEnded, before.join("; "));
+  }
+  t.notOk(
+    (await run({ before: ["begin", sets], send: [query("select 1")], adds: 0 }, 0)).hasEnded,
+    "control",
+  );
+});
+
 t.test("the transaction that is chained to an answered commit is called rolled back", async (t) => {
   const client = await login();
   await client.query("begin; insert into t values (1)");
@@ -194,7 +227,8 @@ t.test("a session whose state was lost gets its answer, and then ends", async (t
   t.equal(adds, 1);
   const send = [query("select add(1), set_config('a.b', 'c', false)"), query("commit")];
   const pipelined = await run({ before: ["begin"], send, requests: 2, adds: 1 }, 0);
-  t.same([told(pipelined.answer), pipelined.adds], ["E57P01", 1], "also if its answer can't be restored");
+  t.match(told(pipelined.answer), /^E08007 Z E08007 Z/, "also if its answer can't be restored");
+  t.same([pipelined.hasEnded, pipelined.adds], [true, 1]);
   t.match(readable(pipelined.answer), [/was committed/]);
 });
 
@@ -369,7 +403,7 @@ t.test("a write isn't repeated after its client has cancelled it, or over a seco
 });
 
 t.test("the outcome stays unknown without a leader, or without the log", async (t) => {
-  const client = await login();
+  let client = await login();
   const keeper = await n3.connect();
   const lose = async (view: View, waitMs: number, sql = "insert into t values (300)") => {
     leaders.set(at(n3, 5));
@@ -393,7 +427,11 @@ t.test("the outcome stays unknown without a leader, or without the log", async (
   };
   t.equal(await lose(nobody, 50), "E08007");
   t.equal(await lose({ ...at(n3, 5), commitLsn: 1n << 50n }, 60_000), "E08007");
-  const sets = "set work_mem = '1MB'; insert into t values (300)";
-  t.equal(await lose(nobody, 50, sets), "E57P01", "a session ends if its settings are in doubt");
+  for (const sets of ["set work_mem = '1MB'; insert into t values (300)", "select add(300)"]) {
+    t.equal(await lose(nobody, 50, sets), "E08007");
+    t.equal(told([await client.next(60_000)]), "E57P01", "a session ends if its settings are in doubt");
+    client.close();
+    client = await login();
+  }
   client.close();
 });
