@@ -28,7 +28,7 @@
  *	uint16	the statements whose end it has reported so far
  *	byte	the status for ReadyForQuery, or 0 if the statement or the query
  *			continues after this commit
- *	byte	flags: 1 if the transaction may leave something in the session, and
+ *	byte	flags: 1 if the request may leave something in the session, and
  *			2 if the commit ends a simple query
  *	string	the tag that is sent after the commit, or an empty one
  *	rest	the last bytes of the answer so far: all that may not have been sent
@@ -85,6 +85,9 @@ static struct
 	QueryCompletion completion;
 	char		status;
 	bool		is_of_query;
+
+	/* It also covers the request's transactions that wrote nothing, and so have no receipt. */
+	bool		may_leave_state;
 
 	/* It has twice the room, so that the tail is seldom moved. */
 	size_t		kept;
@@ -221,6 +224,7 @@ keep_message(char type, const char *bytes, size_t length)
 		is_logged_in = true;
 		quorate_note_channels();
 		answer.length = answer.ends = answer.kept = 0;
+		answer.may_leave_state = false;
 		answer.completion.commandTag = CMDTAG_UNKNOWN;
 	}
 	else
@@ -307,7 +311,7 @@ write_receipt(char status, PreparedEnd *prepared)
 	memcpy(text, &length, sizeof(length));
 	memcpy(text + 4, &ends, sizeof(ends));
 	text[6] = status;
-	text[7] = quorate_may_leave_state() ? MAY_LEAVE_STATE : 0;
+	text[7] = answer.may_leave_state || quorate_may_leave_state() ? MAY_LEAVE_STATE : 0;
 	if (answer.completion.commandTag != CMDTAG_UNKNOWN)
 	{
 		text[7] |= answer.is_of_query ? ENDS_QUERY : 0;
@@ -429,6 +433,7 @@ before_commit(XactEvent event, void *arg)
 	}
 	if (!writes_receipts() || (event != XACT_EVENT_PRE_COMMIT && event != XACT_EVENT_PRE_PREPARE))
 		return;
+	answer.may_leave_state |= quorate_may_leave_state();
 	/* A transaction that only notifies would get its ID after this callback. */
 	if (notifies)
 		(void) GetTopTransactionId();

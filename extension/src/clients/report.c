@@ -57,6 +57,7 @@
 #include "clients/clients.h"
 #include "clients/receipts.h"
 #include "quorum/quorum.h"
+#include "sharding/catalog/catalog.h"
 
 #define LAST_COMMIT_LSN		"quorate.last_commit_lsn"
 #define LAST_READ_LSN		"quorate.last_read_lsn"
@@ -223,6 +224,8 @@ report_settings_changes(void)
 
 	snprintf(text, sizeof(text), "%d", settings_changes == INT_MAX ? 1 : settings_changes + 1);
 	SetConfigOption(SETTINGS_CHANGES, text, PGC_INTERNAL, PGC_S_OVERRIDE);
+	/* That report waits for ReadyForQuery, but the client may hear of this commit before. */
+	quorate_tell(SETTINGS_CHANGES, text);
 }
 
 /* It goes out at once, and no rollback takes it back. */
@@ -267,6 +270,9 @@ quorate_note_function(Oid function)
 		case F_PG_TRY_ADVISORY_LOCK_INT4_INT4:
 		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT8:
 		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT4_INT4:
+			/* The lock outlasts a rollback, so it must not be lost with a transaction that never ends. */
+			if (report_settings && !left_behind && IsTransactionBlock() && !is_shard())
+				quorate_tell(SETTINGS_CHANGES, "0");
 			left_behind = true;
 			break;
 		case F_SETSEED:
@@ -352,6 +358,8 @@ quorate_note_utility(Node *statement)
 		(IsA(statement, DeclareCursorStmt) &&
 		 (castNode(DeclareCursorStmt, statement)->options & CURSOR_OPT_HOLD) != 0))
 		left_behind = true;
+	else if (IsA(statement, VariableSetStmt) && castNode(VariableSetStmt, statement)->kind == VAR_RESET_ALL)
+		left_behind = true;		/* It overlooks a setting that SET LOCAL has at its default. */
 	else if (IsA(statement, LoadStmt) || (IsA(statement, DoStmt) && !is_plpgsql(castNode(DoStmt, statement))))
 		left_for_good = true;
 	else if (IsA(statement, DeallocateStmt) && castNode(DeallocateStmt, statement)->isall && report_settings)

@@ -18,7 +18,7 @@ import { Ledger, owed } from "./ledger.ts";
 import type { MemoryEstimate } from "./memory-estimate.ts";
 import { OwnQueries } from "./own-queries.ts";
 import { Prepared } from "./prepared.ts";
-import type { Finding, Progress, Verdict } from "./receipts.ts";
+import type { Finding, Progress, Receipt, Verdict } from "./receipts.ts";
 import { replayReceipts } from "./replay.ts";
 import type { Ended } from "./result.ts";
 import type { ServerLogin } from "./server-login.ts";
@@ -447,8 +447,15 @@ export class Connection implements LinkOwner {
     if (finding.kind !== "final") {
       return { committed: "unknown", isLate: finding.kind === "late" };
     }
-    if (!replayReceipts(this, finding.receipts)) {
-      return { committed: "something", mayLeaveState: finding.receipts.some((each) => each.mayLeaveState) };
+    const { receipts } = finding;
+    if (!replayReceipts(this, receipts)) {
+      const last = receipts.at(-1) as Receipt;
+      const isOfFirst = last.request === this.received.request;
+      const mayLeaveState = receipts.some((each) => each.mayLeaveState) || (isOfFirst ? false : undefined);
+      // A client that has had the error of a request has also had what came before it.
+      if (mayLeaveState !== false || !this.answers.failed) {
+        return { committed: "something", mayLeaveState };
+      }
     }
     // A foreign server commits its part of a transaction first, and no receipt tells of that.
     return finding.hasForeignTables === true && this.ledger.length > 0

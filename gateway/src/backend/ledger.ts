@@ -297,6 +297,19 @@ export class Ledger {
     return found.size === 0 ? undefined : found;
   }
 
+  /** The named statements whose Parse has been answered are gone, so no skipped message brings them back. */
+  forgetAnsweredStatements(): void {
+    const unanswered = new Set<Statement | undefined>();
+    for (let index = 0; index < this.#length; index++) {
+      if (this.name(index) !== "" && !unanswered.has(this.previous(index))) {
+        this.#previous[(this.#head + index) & this.#mask] = undefined;
+      }
+      if (this.kind(index) === owed.parse) {
+        unanswered.add(this.statement(index));
+      }
+    }
+  }
+
   /** Identifies the entry that is pushed next. */
   get nextPosition(): number {
     return this.#pushed + 1;
@@ -317,7 +330,7 @@ export class Ledger {
       if (kind === owed.query) {
         return true;
       }
-      if (this.name(index) !== "" || (kind !== owed.parse && kind !== owed.closeMade)) {
+      if (this.name(index) !== "" || kind === owed.bind || kind === owed.describe) {
         continue;
       }
       this.#previous[(this.#head + index) & this.#mask] = statement;

@@ -68,7 +68,8 @@ export type Finding =
 /** What is known of the requests that a lost connection still owes answers to. */
 export type Verdict =
   | { readonly committed: "nothing"; readonly mayActOutside: boolean }
-  | { readonly committed: "something"; readonly mayLeaveState: boolean }
+  /** `mayLeaveState` is undefined if a request without a receipt is among those that may have committed. */
+  | { readonly committed: "something"; readonly mayLeaveState: boolean | undefined }
   | { readonly committed: "unknown"; readonly isLate: boolean };
 
 export function readTicket(text: string): Ticket | undefined {

@@ -227,11 +227,13 @@ function takeEffect({ ledger, holder, state }: Connection, bytes: Buffer, start:
   if (effect === undefined || effect.kind === "none") {
     return;
   }
+  const wasInBlock = state.isInBlock;
   state.completed(effect);
   const tag = bytes[start] === be.commandComplete ? bytes.latin1Slice(start + 5, end - 1) : "";
   // Without a row, an earlier Execute of this portal has had the effect.
   if (tag !== "SELECT 0") {
-    holder?.completed(effect, tag === "ROLLBACK");
+    // Outside of a block, PREPARE TRANSACTION commits, and yet answers with this tag.
+    holder?.completed(effect, tag === "ROLLBACK" && wasInBlock);
   }
 }
 

@@ -28,7 +28,10 @@ export function admit(branch: Branch, server: Connection, facts: StatementFacts)
     return true;
   }
   const namesItself = facts.sqlPrepare && !pinning.verbatim;
-  if (namesItself && server.ledger.length > 0 && (!session.unsynced || server.ledger.countReady() > 0)) {
+  const { ledger } = server;
+  // The server may yet skip the messages that give it the client's own names.
+  const isUnsure = namesItself || (facts.sqlPrepare && ledger.count(owed.nameHidden) > 0);
+  if (isUnsure && ledger.length > 0 && (!session.unsynced || ledger.countReady() > 0)) {
     session.to(draining);
     return false;
   }
@@ -127,7 +130,10 @@ export function enterVerbatim(branch: Branch, server: Connection): void {
   session.to(preparing);
   // A function may have prepared something for the client, also in the open transaction: then only what is shared goes.
   const hasOwn =
-    (pinning.pins & probedPins) !== 0 || server.status !== txIdle || server.state.settingsChanged;
+    (pinning.pins & probedPins) !== 0 ||
+    pinning.unsure ||
+    server.status !== txIdle ||
+    server.state.settingsChanged;
   pinning.beVerbatim();
   if (hasOwn) {
     server.closeShared();
@@ -147,6 +153,7 @@ export function enterVerbatim(branch: Branch, server: Connection): void {
  */
 function enterVerbatimUnsynced({ session, pinning }: Branch, server: Connection): void {
   pinning.beVerbatim();
+  session.ensureRequest().changesNames();
   // If the server skips these messages, the skipped Parse takes the change back, also where no statement is made.
   const marker = Buffer.concat([serialize.parse({ name: guard, text: "" }), closeStatement(guard)]);
   server.ledger.push(owed.nameHidden);
@@ -155,7 +162,7 @@ function enterVerbatimUnsynced({ session, pinning }: Branch, server: Connection)
   server.closeShared();
   const key = parseKeyOf(session);
   for (const [name, statement] of session.statements.named ?? []) {
-    if (readsAs(statement.parseKey) === readsAs(key)) {
+    if (readsAs(statement.parseKey) === readsAs(key) && !server.ledger.deallocates(statement)) {
       const parse = parseAs(name, statement);
       server.ledger.push(owed.nameHidden);
       server.link.send(parse, 0, parse.length);

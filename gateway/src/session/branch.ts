@@ -106,7 +106,17 @@ export class Branch implements Waiter {
   /** Nothing of the session is lost with this server. */
   survives(server: Connection): boolean {
     const { none, mayHaveLeftState } = this.pinning;
-    return none ? !mayHaveLeftState : this.session.host.listeners.survives(this, server);
+    return none
+      ? !mayHaveLeftState && !this.#countsOnState(server)
+      : this.session.host.listeners.survives(this, server);
+  }
+
+  /** Since the session was last idle, it has heard of something that outlasts the open transaction. */
+  #countsOnState({ state, answers, reader }: Connection): boolean {
+    const { transaction, settings, link } = this.session;
+    const hasState = state.leftForGood || (state.settingsChanged && transaction?.doesOther === true);
+    const hasHeard = state.status !== txIdle || !answers.none;
+    return (hasState || settings.hasParts) && hasHeard && !reader && link.whole === undefined;
   }
 
   // --- having a connection
@@ -727,8 +737,8 @@ export class Branch implements Waiter {
     switch (effect.kind) {
       case "discard-all":
         this.apply(["reset-all", { name: "role", value: null }]);
-        this.#forgetStatements();
         pinning.unpin(~forGood);
+        this.#forgetStatements();
         return;
       case "deallocate-all":
         pinning.doubtIfPinned();
@@ -788,8 +798,12 @@ export class Branch implements Waiter {
     const ledger = this.#server?.ledger;
     // What the client has parsed behind that statement stays.
     statements.keepOnly(ledger?.namesOwed(statements.named));
-    this.pinning.verbatimNoMore();
-    this.pinning.unpin(pins.prepared);
+    ledger?.forgetAnsweredStatements();
+    if (this.pinning.verbatim) {
+      this.pinning.doubt(); // those have the client's own names on the server
+    } else {
+      this.pinning.unpin(pins.prepared);
+    }
     this.#server?.statements.distrust();
   }
 

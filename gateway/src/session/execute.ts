@@ -26,10 +26,15 @@ const scratch = Buffer.allocUnsafeSlow(1024);
 /** A portal's name of this length fits into `scratch` with the rest of Bind's head. */
 const maxCopiedPortalBytes = 512;
 
-/** Where the client's own names stand on the server, that tells by itself. */
-const isUnknown = (session: Session, server: Connection, name: string, statement?: Statement): boolean =>
-  !session.branch.pinning.verbatim &&
-  (statement === undefined || (name !== "" && server.ledger.deallocates(statement)));
+/** Where the client's own names stand on the server, that tells by itself. Its unnamed statement may be another client's. */
+function isUnknown(session: Session, server: Connection, name: string, statement?: Statement): boolean {
+  if (name === "") {
+    return statement === undefined;
+  }
+  return (
+    !session.branch.pinning.verbatim && (statement === undefined || server.ledger.deallocates(statement))
+  );
+}
 
 export function handleBind(session: Session, bytes: Buffer, message: FrontendMessage): Outcome {
   const { at, portalAt, statementAt, statementEnd, rest: valuesAt, next, end } = message;
@@ -214,11 +219,14 @@ export function handleClose(session: Session, bytes: Buffer, message: FrontendMe
   if (server?.skipping) {
     return done;
   }
-  // It may begin a batch, and a follower can become current only between batches.
-  if (server?.reader && readsCurrent(session) && session.branch.need(true) === undefined) {
+  // It may begin a batch, and only between batches can a session wait for a reset, or a follower become current.
+  const mayWait = server?.ledger.setsBack === true || (server?.reader === true && readsCurrent(session));
+  if (mayWait && session.branch.need(true) === undefined) {
     return blocked;
   }
   const name = message.statement(bytes);
+  const previous = message.target === target.statement ? session.statements.get(name) : undefined;
+  const closed = previous === undefined ? undefined : name;
   if (message.target === target.statement) {
     if (server !== undefined && mustDrain(session, server, name)) {
       return blocked;
@@ -226,13 +234,10 @@ export function handleClose(session: Session, bytes: Buffer, message: FrontendMe
     if (server !== undefined) {
       const request = session.ensureRequest();
       request.keep(server.status !== txIdle, bytes, at, next, next);
-      request.closes();
+      request.changesNames();
     }
-    const previous = session.statements.get(name);
     session.statements.set(name, undefined);
-    pinning.notMade?.delete(name);
     if (server !== undefined && !pinning.verbatim) {
-      const closed = previous === undefined ? undefined : name;
       server.ledger.push(owed.closeMade, undefined, undefined, closed, previous);
       return done;
     }
@@ -247,7 +252,7 @@ export function handleClose(session: Session, bytes: Buffer, message: FrontendMe
     request.keep(server.status !== txIdle, bytes, at, next, next);
   }
   request.extend();
-  server.ledger.push(owed.close);
+  server.ledger.push(owed.close, undefined, undefined, closed, previous);
   server.link.send(bytes, at, next);
   return done;
 }

@@ -70,6 +70,13 @@ export class Input {
     }
   }
 
+  /** These messages come before all that is kept. */
+  putBack(messages: Buffer): void {
+    const bytes = Buffer.concat([messages, this.#inbox.bytes]);
+    this.#inbox.clear();
+    this.#inbox.add(bytes, 0, bytes.length, 0);
+  }
+
   /** What was kept is handled. */
   goOn(): void {
     if (this.#inbox.length > 0) {

@@ -95,7 +95,10 @@ function found(
   }
   pinning.found(result);
   if (pinning.verbatim && (result.pins & pins.prepared) === 0) {
-    session.statements.keepOnly(pinning.notMade);
+    const { statements } = session;
+    statements.keepOnly(
+      new Map(pinning.notMade?.entries().filter(([name, each]) => statements.get(name) === each)),
+    );
     pinning.verbatimNoMore();
     server.statements.clear();
   }

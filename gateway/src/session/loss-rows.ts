@@ -111,7 +111,7 @@ export const lossRows: readonly LossRow[] = [
   {
     client: "waiting for a connection, or for a follower to catch up",
     gets: "no error: the request goes to another server, after a wait of up to `pool.waitMs`. `57P02` if a second server is lost during the gateway's own queries for it",
-    fits: ({ request }) => request === "untouched",
+    fits: ({ request, tied }) => request === "untouched" && !tied,
     remedy: "another server",
   },
   {

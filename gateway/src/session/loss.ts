@@ -101,9 +101,7 @@ export function serverLost(
     return;
   }
   const loss = lossOf(branch, server, lastError !== undefined);
-  const usual = lossRowOf(loss);
-  const losesState = usual.remedy === "unknown" && mayHaveCommittedState(session, server);
-  const row = losesState ? lossRowOf({ ...loss, tied: true }) : usual;
+  const row = lossRowOf(loss);
   undoNames(server.ledger, server.ledger.length, branch);
   // It was asked for a description, or what a request that waits to be repeated may have written.
   const wasAsked = row.remedy === "another server" || (session.request?.waiting !== undefined && !loss.tied);
@@ -170,9 +168,8 @@ function mayHaveCommittedState({ link, transaction }: Session, { verdict, ledger
   if (link.whole !== undefined) {
     return false;
   }
-  return verdict?.committed === "something"
-    ? verdict.mayLeaveState
-    : (transaction?.changes.length ?? 0) > 0 || ledger.mayDo("set") || ledger.mayDo("reset-all");
+  const known = verdict?.committed === "something" ? verdict.mayLeaveState : undefined;
+  return known ?? (transaction?.mayChangeSession === true || ledger.mayDo("set") || ledger.setsBack);
 }
 
 function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
@@ -203,7 +200,7 @@ function lossOf(branch: Branch, server: Connection, told: boolean): Loss {
 const isInFlight = ({ requests, unsynced }: Loss, { ledger }: Connection): boolean =>
   requests > 0 || (unsynced && ledger.length > 0);
 
-/** The session continues, and the client learns what happened to its requests. */
+/** The client learns what happened to its requests. Its session continues unless they may have changed it. */
 function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRow, reason: string): void {
   const { session } = branch;
   const { phase, request } = session;
@@ -228,6 +225,10 @@ function goOnWithout(branch: Branch, server: Connection, loss: Loss, row: LossRo
     session.setFailure(failUnanswered(session, server, errors, loss.unsynced));
   }
   branch.tellChanges();
+  if (row.remedy === "unknown" && mayHaveCommittedState(session, server)) {
+    session.fatal(pinnedSessionLost(reason, false));
+    return;
+  }
   session.transactionOver();
   request?.synced(); // nothing of it follows
   session.requestOver(); // a request that waits to be repeated continues

@@ -46,7 +46,7 @@ export function handleParse(session: Session, bytes: Buffer, parse: FrontendMess
     retyped === undefined
       ? statements.intern(bytes, textAt, next, facts)
       : statements.intern(retyped, 0, retyped.length, facts);
-  if (text.facts.sqlPrepare && !pinning.verbatim && !admit(session.branch, server, text.facts)) {
+  if (text.facts.sqlPrepare && !admit(session.branch, server, text.facts)) {
     return blocked;
   }
   if (wantsFreshTemp(session.branch, server, text.facts)) {

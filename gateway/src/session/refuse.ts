@@ -2,6 +2,7 @@
 
 import { syncBytes } from "@quorate/wire/build.ts";
 import type { WireError } from "@quorate/wire/errors.ts";
+import { nature } from "../facts/nature.ts";
 import { leavesBlockOpen, type StatementFacts } from "../facts/statement-facts.ts";
 import { blocked, done, ended, fail, type Outcome, refused } from "./outcome.ts";
 import { draining } from "./phase.ts";
@@ -25,12 +26,13 @@ export function refuse(session: Session, error: WireError, what: "message" | "qu
     return done;
   }
   // An error on the server would leave the session outside of a block, where each later statement commits by itself.
-  if (what === "begins" && server.ledger.countReady() > 0 && !session.unsynced) {
+  if (what === "begins" && server.ledger.countReady() > 0) {
     session.to(draining);
     return blocked;
   }
   if (what === "begins") {
-    session.fatal({ ...error, code: "57P01" });
+    const hint = "An earlier statement of this request may have committed. Check before you repeat it.";
+    session.fatal({ ...error, code: "57P01", ...(session.request?.nature === nature.commits && { hint }) });
     return ended;
   }
   fail(session, server, error);

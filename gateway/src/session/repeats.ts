@@ -44,7 +44,7 @@ export function repeatable(branch: Branch, server: Connection, cut: Cut): boolea
     server.ledger.mode !== "copying in" &&
     !session.input.inParts &&
     // After a refusal the connection goes back to its pool, so it mustn't listen.
-    (cut === "refused" ? pinning.none : branch.survives(server)) &&
+    (cut === "refused" ? pinning.none && !pinning.mayHaveLeftState : branch.survives(server)) &&
     !session.gone
   );
 }
@@ -125,6 +125,8 @@ export function sendAgain(
     // Something has to happen on the server first, or it can't be used any more.
     request.noteSeen(seen);
     request.wait(copy);
+  } else if (session.phase.kind === "draining") {
+    session.input.putBack(copy.subarray(stopped)); // it awaits a description
   } else {
     server.close("a request could not be repeated");
   }

@@ -158,8 +158,8 @@ export class Request {
     this.#sent |= sent.something | (name === "" ? sent.unnamed : sent.names);
   }
 
-  /** The same of one that takes a name away. */
-  closes(): void {
+  /** The same of one that takes a name away, or changes the names on the server. */
+  changesNames(): void {
     this.#sent |= sent.something | sent.names;
   }
 

@@ -60,7 +60,9 @@ function handleAll(
 ): number {
   const { input } = session;
   const { server } = session.branch;
-  if (server?.retired || server?.cancels.barred) {
+  const redo = session.request?.redo;
+  // A request that will be repeated must stay as it is.
+  if (server?.retired || server?.cancels.barred || redo === "ended" || redo === "elsewhere") {
     session.to(parting);
     return start;
   }

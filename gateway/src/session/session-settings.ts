@@ -124,6 +124,11 @@ export class SessionSettings {
     return changes;
   }
 
+  /** A setting has been changed in part, and only its server knows the whole. */
+  get hasParts(): boolean {
+    return this.#partsSet;
+  }
+
   partsKnown(): void {
     this.#partsSet = false;
   }

@@ -15,6 +15,8 @@ const does = {
   definitions: 2,
   /** It changes what sessions begin with. */
   defaults: 4,
+  /** It may leave something in the session that its text doesn't show. */
+  hidden: 8,
 } as const;
 
 /** Each savepoint has a map of its own. */
@@ -45,6 +47,9 @@ export class Transaction {
     if (facts.changesParsing || (this.#parsingChanges > 0 && facts.effects?.some(undoes))) {
       this.#parsingChanges++;
     }
+    if (facts.probe) {
+      this.#does |= does.hidden;
+    }
     if (facts.ddl) {
       this.#does |= does.definitions;
     }
@@ -72,6 +77,11 @@ export class Transaction {
 
   get changesDefaults(): boolean {
     return (this.#does & does.defaults) !== 0;
+  }
+
+  /** What it has run so far may change the session if it commits. */
+  get mayChangeSession(): boolean {
+    return (this.#does & does.hidden) !== 0 || this.changes.length > 0;
   }
 
   // --- portals

@@ -41,6 +41,7 @@ export function failUnanswered(
   let own: WireError | undefined;
   const sendError = (): void => session.send(errorBytes(own ?? (hasToldLoss ? errors.later : errors.first)));
   let messages = 0;
+  let statements = 0;
   let hasAnswered = false;
   // A message of this request was sure to fail, so the server would have skipped the statements after it.
   let isDoomed = false;
@@ -50,7 +51,13 @@ export function failUnanswered(
       continue;
     }
     const facts = ledger.facts(index);
-    own ??= facts?.finishesPrepared && errors.ofPrepared;
+    if (kind === owed.query || kind === owed.execute) {
+      // An earlier statement may be the one that would have prepared the transaction.
+      own ??=
+        statements++ === 0 && facts?.finishesPrepared && facts.effects === null
+          ? errors.ofPrepared
+          : undefined;
+    }
     const isLone = kind === owed.query && messages++ === 0 && !hasFailed && facts?.effects?.length === 1;
     const begins = isLone && !failure.isInBlock ? tagOfLoneBegin(session, facts) : undefined;
     const [effect] = facts?.effects ?? [];
@@ -76,7 +83,7 @@ export function failUnanswered(
     }
     failure.synced();
     session.send(readyForQuery(statusIn(failure)));
-    [messages, hasFailed, isDoomed, hasAnswered, own] = [0, false, false, true, undefined];
+    [messages, statements, hasFailed, isDoomed, hasAnswered, own] = [0, 0, false, false, true, undefined];
   }
   if (isUnsynced && (hasFailed || hasAnswered || messages > 0)) {
     if (!hasFailed) {
