@@ -109,7 +109,7 @@ export const lossRows: readonly LossRow[] = [
     remedy: "session ends",
   },
   {
-    client: "waiting for a connection, or for a follower to catch up",
+    client: "waiting for a connection, or for a follower to catch up, and isn't pinned",
     gets: "no error: the request goes to another server, after a wait of up to `pool.waitMs`. `57P02` if a second server is lost during the gateway's own queries for it",
     fits: ({ request, tied }) => request === "untouched" && !tied,
     remedy: "another server",
@@ -143,7 +143,7 @@ export const lossRows: readonly LossRow[] = [
   {
     client:
       "in a request that has committed only a part of its work, such as a procedure, or has lost more than the last 8 kB of its answer",
-    gets: "`08007`, with a message that says that something was committed; the session continues",
+    gets: "`08007`, with a message that says that something was committed",
     fits: ({ committed }) => committed === "something",
     remedy: "unknown",
     error: answerLost,
@@ -151,7 +151,7 @@ export const lossRows: readonly LossRow[] = [
   {
     client:
       "in a `COMMIT`, or in a request that can commit before it ends, and [no leader can tell the outcome](#when-the-outcome-stays-unknown)",
-    gets: "`08007` *outcome unknown*: all of it, a part or nothing may have been committed; the session continues",
+    gets: "`08007` *outcome unknown*: all of it, a part or nothing may have been committed",
     fits: ({ worst, committed }) => worst === nature.commits && committed === undefined,
     remedy: "unknown",
     error: outcomeUnknown,
@@ -188,7 +188,7 @@ export const lossRows: readonly LossRow[] = [
   },
   {
     client: "in any other request, and no leader can tell the outcome",
-    gets: "`08007` *outcome unknown*, also for a read, because that may call a function that writes; the session continues",
+    gets: "`08007` *outcome unknown*, also for a read, because that may call a function that writes",
     fits: () => true,
     remedy: "unknown",
     error: outcomeUnknown,
