@@ -359,6 +359,18 @@ t.test("a BEGIN that was never prepared doesn't fail the request before it", asy
   t.same([outline(await client.until(2)), await takeRows()], ["INSERT 0 1 I 57P01", 1]);
 });
 
+t.test("a message that waits for the answers in front of it isn't forgotten when a COPY begins", async (t) => {
+  const copy = "copy legs from stdin";
+  for (const messages of [
+    [parse("s", copy), bind("", "s"), execute(""), sync(), parse("t", "select"), sync()],
+    [query(copy), query("prepare p as select")],
+  ]) {
+    const { client } = await connected(t);
+    client.send(...messages);
+    t.match(outline(await client.until(1)), /^08P01/);
+  }
+});
+
 t.test("a huge error or notice is shortened, and the session goes on", async (t) => {
   const { client } = await connected(t);
   await client.query("begin; savepoint a");

@@ -173,6 +173,8 @@ t.test("a request isn't called committed because the one before it has committed
   const bytes = failed.reduce((sum, { body }) => sum + 5 + body.length, 0);
   const { answer, adds } = await run({ send: [first, query("select 2")], requests: 2, adds: 1 }, bytes);
   t.same([told(answer), adds], ["C C C E22012 Z E40001 Z", 1]);
+  const pinned = await run({ before: ["select pg_advisory_lock(8)"], send: [first], adds: 1 }, bytes);
+  t.match(readable(pinned.answer).at(-1), /57P01.*was committed/, "nor is that one called rolled back");
 });
 
 t.test("no session continues without the state that a lost transaction has committed", async (t) => {
@@ -190,7 +192,7 @@ t.test("a session ends if its lost transaction has begun with state that no roll
   for (const before of [
     ["begin", sets, "commit and chain"],
     ["begin; create temp table scratch (a int); commit; begin"],
-    ["begin", "select pg_advisory_lock(7)"],
+    ["begin", "listen news", "select pg_advisory_lock(7)"],
   ]) {
     t.ok((await run({ before, send: [query("select 1")], adds: 0 }, 0)).hasEnded, before.join("; "));
   }

@@ -86,6 +86,12 @@ static const struct config_enum_entry pool_modes[] = {
 /* Something has run that may leave behind what no setting shows. */
 static bool left_behind = false;
 
+/* This transaction may have taken an advisory lock for the session. */
+static bool has_locked = false;
+
+/* It has put a setting at its default by SET LOCAL, so RESET ALL overlooks that one. */
+static bool has_local_default = false;
+
 /* What guc_session_changes was at the end of the last transaction */
 static uint64 seen_changes = 0;
 
@@ -271,9 +277,9 @@ quorate_note_function(Oid function)
 		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT8:
 		case F_PG_TRY_ADVISORY_LOCK_SHARED_INT4_INT4:
 			/* The lock outlasts a rollback, so it must not be lost with a transaction that never ends. */
-			if (report_settings && !left_behind && IsTransactionBlock() && !is_shard())
+			if (report_settings && !has_locked && !is_shard())
 				quorate_tell(SETTINGS_CHANGES, "0");
-			left_behind = true;
+			left_behind = has_locked = true;
 			break;
 		case F_SETSEED:
 		case F_PG_REPLICATION_ORIGIN_SESSION_SETUP:
@@ -358,8 +364,13 @@ quorate_note_utility(Node *statement)
 		(IsA(statement, DeclareCursorStmt) &&
 		 (castNode(DeclareCursorStmt, statement)->options & CURSOR_OPT_HOLD) != 0))
 		left_behind = true;
-	else if (IsA(statement, VariableSetStmt) && castNode(VariableSetStmt, statement)->kind == VAR_RESET_ALL)
-		left_behind = true;		/* It overlooks a setting that SET LOCAL has at its default. */
+	else if (IsA(statement, VariableSetStmt))
+	{
+		VariableSetStmt *set = castNode(VariableSetStmt, statement);
+
+		has_local_default |= set->is_local && set->kind == VAR_SET_DEFAULT;
+		left_behind |= has_local_default && set->kind == VAR_RESET_ALL;
+	}
 	else if (IsA(statement, LoadStmt) || (IsA(statement, DoStmt) && !is_plpgsql(castNode(DoStmt, statement))))
 		left_for_good = true;
 	else if (IsA(statement, DeallocateStmt) && castNode(DeallocateStmt, statement)->isall && report_settings)
@@ -433,7 +444,7 @@ report_after_transaction(XactEvent event, void *arg)
 		case XACT_EVENT_COMMIT:
 		case XACT_EVENT_PREPARE:
 			changed = may_leave_removable_state();
-			left_behind = false;
+			left_behind = has_locked = has_local_default = false;
 			if (event == XACT_EVENT_COMMIT && (report_commit_lsn || report_read_lsn) &&
 				!report_commit() && report_read_lsn)
 				report_read();
@@ -446,7 +457,7 @@ report_after_transaction(XactEvent event, void *arg)
 			seen_changes = guc_session_changes; /* undone */
 			if (left_behind && report_settings)
 				quorate_tell(SETTINGS_CHANGES, "0");	/* locks, prepared statements */
-			left_behind = false;
+			left_behind = has_locked = has_local_default = false;
 			report_what_stays();
 			break;
 		default:

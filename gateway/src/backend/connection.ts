@@ -448,7 +448,8 @@ export class Connection implements LinkOwner {
       return { committed: "unknown", isLate: finding.kind === "late" };
     }
     const { receipts } = finding;
-    if (!replayReceipts(this, receipts)) {
+    const isAnswered = replayReceipts(this, receipts);
+    if (!isAnswered) {
       const last = receipts.at(-1) as Receipt;
       const isOfFirst = last.request === this.received.request;
       const mayLeaveState = receipts.some((each) => each.mayLeaveState) || (isOfFirst ? false : undefined);
@@ -460,7 +461,7 @@ export class Connection implements LinkOwner {
     // A foreign server commits its part of a transaction first, and no receipt tells of that.
     return finding.hasForeignTables === true && this.ledger.length > 0
       ? { committed: "unknown", isLate: false }
-      : { committed: "nothing", mayActOutside: finding.mayActOutside };
+      : { committed: "nothing", mayActOutside: finding.mayActOutside, sinceError: !isAnswered };
   }
 
   /** Takes bytes that follow the received ones. */

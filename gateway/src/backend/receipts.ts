@@ -67,7 +67,8 @@ export type Finding =
 
 /** What is known of the requests that a lost connection still owes answers to. */
 export type Verdict =
-  | { readonly committed: "nothing"; readonly mayActOutside: boolean }
+  /** `sinceError`: the first of them has committed before it failed, and its client has had the error. */
+  | { readonly committed: "nothing"; readonly mayActOutside: boolean; readonly sinceError?: boolean }
   /** `mayLeaveState` is undefined if a request without a receipt is among those that may have committed. */
   | { readonly committed: "something"; readonly mayLeaveState: boolean | undefined }
   | { readonly committed: "unknown"; readonly isLate: boolean };

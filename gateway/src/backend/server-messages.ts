@@ -262,6 +262,7 @@ function copyInBegins(connection: Connection): void {
     }
   }
   connection.copyInBegins();
+  connection.answers.skip(); // No answer comes now, so a message that waits for one must go on.
 }
 
 /** Codes of a server that is being stopped, or has crashed. */

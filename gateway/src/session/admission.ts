@@ -31,7 +31,8 @@ export function admit(branch: Branch, server: Connection, facts: StatementFacts)
   const { ledger } = server;
   // The server may yet skip the messages that give it the client's own names.
   const isUnsure = namesItself || (facts.sqlPrepare && ledger.count(owed.nameHidden) > 0);
-  if (isUnsure && ledger.length > 0 && (!session.unsynced || ledger.countReady() > 0)) {
+  const isAnswerDue = ledger.length > 0 && ledger.mode !== "copying in" && (!session.unsynced || ledger.countReady() > 0);
+  if (isUnsure && isAnswerDue) {
     session.to(draining);
     return false;
   }
@@ -181,7 +182,7 @@ function readsAs(parseKey: string): string {
   const decisive = (JSON.parse(key) as [string, string][]).filter(([name]) => decidesReading.has(name));
   return decisive.length === 0 ? "" : JSON.stringify(decisive);
 }
-const decidesReading = new Set(["search_path", "datestyle", "standard_conforming_strings"]);
+const decidesReading = new Set(["search_path", "role", "datestyle", "standard_conforming_strings"]);
 
 /**
  * What a text means depends on this. Inside a transaction that has changed it, nothing is shared: neither with other

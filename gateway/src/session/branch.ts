@@ -504,7 +504,7 @@ export class Branch implements Waiter {
     // The server gets the settings of a new level only when the transaction that chose it has ended.
     const lacksLevel = session.settings.level.kind !== "leader" && !this.settings.same(state.settings);
     const waits = ledger.setsBack || ((mayNeedLeader || lacksLevel) && ledger.countReady() > 0);
-    return waits && !session.unsynced;
+    return waits && !session.unsynced && ledger.mode !== "copying in";
   }
 
   #transactionEnds(server: Connection): void {

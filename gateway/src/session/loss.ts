@@ -128,7 +128,9 @@ export function serverLost(
       return;
     case "session ends":
       if (lastError === undefined && !loss.torn) {
-        session.send(errorBytes(pinnedSessionLost(reason, isInFlight(loss, server), loss.committed)));
+        const { verdict } = server;
+        const committed = verdict?.committed === "nothing" && verdict.sinceError ? "something" : loss.committed;
+        session.send(errorBytes(pinnedSessionLost(reason, isInFlight(loss, server), committed)));
       }
       session.link.close();
       return;

@@ -41,7 +41,8 @@ export function failUnanswered(
   let own: WireError | undefined;
   const sendError = (): void => session.send(errorBytes(own ?? (hasToldLoss ? errors.later : errors.first)));
   let messages = 0;
-  let statements = 0;
+  // The request itself may have been about to prepare the transaction that it finishes.
+  let mayPrepare = false;
   let hasAnswered = false;
   // A message of this request was sure to fail, so the server would have skipped the statements after it.
   let isDoomed = false;
@@ -51,13 +52,8 @@ export function failUnanswered(
       continue;
     }
     const facts = ledger.facts(index);
-    if (kind === owed.query || kind === owed.execute) {
-      // An earlier statement may be the one that would have prepared the transaction.
-      own ??=
-        statements++ === 0 && facts?.finishesPrepared && facts.effects === null
-          ? errors.ofPrepared
-          : undefined;
-    }
+    mayPrepare ||= facts?.effects?.some((each) => each.kind === "commit") === true;
+    own ??= mayPrepare ? undefined : facts?.finishesPrepared && errors.ofPrepared;
     const isLone = kind === owed.query && messages++ === 0 && !hasFailed && facts?.effects?.length === 1;
     const begins = isLone && !failure.isInBlock ? tagOfLoneBegin(session, facts) : undefined;
     const [effect] = facts?.effects ?? [];
@@ -83,7 +79,7 @@ export function failUnanswered(
     }
     failure.synced();
     session.send(readyForQuery(statusIn(failure)));
-    [messages, statements, hasFailed, isDoomed, hasAnswered, own] = [0, 0, false, false, true, undefined];
+    [messages, mayPrepare, hasFailed, isDoomed, hasAnswered, own] = [0, false, false, false, true, undefined];
   }
   if (isUnsynced && (hasFailed || hasAnswered || messages > 0)) {
     if (!hasFailed) {
