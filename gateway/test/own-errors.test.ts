@@ -371,6 +371,46 @@ t.test("a message that waits for the answers in front of it isn't forgotten when
   }
 });
 
+t.test("a lost query has dropped the unnamed statement", async (t) => {
+  const { setting, client } = await connected(t);
+  await client.query("begin");
+  await ask(client, parse("", insert), sync());
+  await loseWith(setting, client, "rollback", bind("", ""), execute(""), extended("select"), query("rollback"));
+  t.equal(outline(await client.until(2)), "40001 E ROLLBACK I");
+  t.same([await ask(client, bind("", ""), execute(""), sync()), await takeRows()], ["26000 I", 0]);
+});
+
+t.test("a BEGIN that a server's error has skipped is as unknown as on a direct connection", async (t) => {
+  const { setting, client } = await connected(t);
+  client.send(unsynced("select 1 / 0"), flush());
+  await client.find("E");
+  await loseIdle(setting);
+  await ask(client, parse("b", "begin"), sync());
+  t.equal(await ask(client, bind("", "b"), execute(""), sync()), "26000 I");
+});
+
+t.test("a request that can't be repeated after all keeps the answers that it has had", async (t) => {
+  const { setting, client } = await connected(t);
+  client.send(wire.closeStatement("s"), parse("s", "select 1"), flush());
+  await client.find("1");
+  const [pool] = setting.gateway.worker.pools.values();
+  const hog = await setting.login();
+  await hog.query("begin; select");
+  pool?.limit({ ...pool.limits, size: 1, waitMs: 20 });
+  const passage = setting.proxy.passages.find((each) => each.sent.includes("select 1"));
+  passage?.stall();
+  client.send(bind("", "s"), execute(""), sync());
+  await poll(() => [...setting.gateway.worker.clients.values()].every(({ unsynced }) => !unsynced), {
+    what: "the Sync",
+    timeoutMs: 60_000,
+  });
+  passage?.lose();
+  t.equal(told(await client.until(1)), "E08007 Z");
+  pool?.limit({ ...pool.limits, waitMs: 60_000 });
+  await hog.query("commit");
+  t.equal(await ask(client, bind("", "s"), execute(""), sync()), "SELECT 1 I");
+});
+
 t.test("a huge error or notice is shortened, and the session goes on", async (t) => {
   const { client } = await connected(t);
   await client.query("begin; savepoint a");

@@ -202,6 +202,12 @@ t.test("a session ends if its lost transaction has begun with state that no roll
   );
 });
 
+t.test("a repeated request doesn't send its notices twice", async (t) => {
+  const send = [query("set local work_mem = '3MB'")];
+  const [warning] = (await run({ send, adds: 0 })).answer;
+  t.equal(told((await run({ send, adds: 0 }, 5 + (warning?.body.length ?? 0))).answer), "N C Z");
+});
+
 t.test("the transaction that is chained to an answered commit is called rolled back", async (t) => {
   const client = await login();
   await client.query("begin; insert into t values (1)");

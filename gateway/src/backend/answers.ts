@@ -10,9 +10,10 @@ export type Seen = {
   readonly prelude: number;
   /** The shape of the rows that were described among these. */
   readonly rows: number;
+  readonly notices: number;
 };
 
-export const nothingSeen: Seen = { prelude: 0, rows: 0 };
+export const nothingSeen: Seen = { prelude: 0, rows: 0, notices: 0 };
 
 export class Answers {
   readonly result = new Result();
@@ -21,13 +22,15 @@ export class Answers {
   #instead: Buffer | undefined;
   /** What it gets in the place of errors that were asked for. */
   #failures: Buffer[] | undefined;
-  #skips: Holder | undefined;
+  #waking: Holder | undefined;
   /** Answers that it has seen since its request began, but for those of the prelude. */
   #count = 0;
   /** How many it had already before its request was made again. */
   #hidden = 0;
   #prelude = 0;
   #rows = 0;
+  #notices = 0;
+  #hiddenNotices = 0;
   #failed = false;
 
   get holder(): Holder | undefined {
@@ -76,18 +79,18 @@ export class Answers {
   }
 
   /** The holder hears, after this message, that what it waits for is known, or won't come. */
-  skip(): void {
-    this.#skips = this.#holder;
+  wakeHolder(): void {
+    this.#waking = this.#holder;
   }
 
-  get skips(): boolean {
-    return this.#skips !== undefined;
+  get wakes(): boolean {
+    return this.#waking !== undefined;
   }
 
-  tellSkips(): void {
-    const holder = this.#skips;
-    this.#skips = undefined;
-    holder?.serverSkips();
+  wake(): void {
+    const holder = this.#waking;
+    this.#waking = undefined;
+    holder?.wake();
   }
 
   /** An error has come since the last ReadyForQuery. */
@@ -114,14 +117,21 @@ export class Answers {
   }
 
   get seen(): Seen {
-    return { prelude: this.#prelude, rows: this.#rows };
+    return { prelude: this.#prelude, rows: this.#rows, notices: this.#notices };
   }
 
   /** The client has had this of the answers to what is sent now. */
-  hide({ prelude, rows }: Seen): void {
+  hide({ prelude, rows, notices }: Seen): void {
+    this.#notices = notices;
+    this.#hiddenNotices = notices;
     this.#hidden = prelude;
     this.#prelude = prelude;
     this.#rows = rows;
+  }
+
+  /** The client has had the next answer of the prelude. */
+  get hides(): boolean {
+    return this.#hidden > 0;
   }
 
   hideNoMore(): void {
@@ -135,6 +145,16 @@ export class Answers {
       return false;
     }
     this.#prelude++;
+    return true;
+  }
+
+  /** The same of a notice. A sharded session gets all of them, because they tell it about the server's transaction. */
+  notice(): boolean {
+    if (this.#hiddenNotices > 0 && this.#holder?.link.whole === undefined) {
+      this.#hiddenNotices--;
+      return false;
+    }
+    this.#notices++;
     return true;
   }
 
@@ -154,6 +174,8 @@ export class Answers {
 
   /** A request is done. `another`: what has been kept can't be made again by itself. */
   requestDone(another: boolean): void {
+    this.#notices = 0;
+    this.#hiddenNotices = 0;
     if (another) {
       this.#count++;
       return;

@@ -280,10 +280,10 @@ export class Frames {
           run = upTo;
           answers.sendInstead();
         }
-        if (answers.skips && next <= end) {
+        if (answers.wakes && next <= end) {
           answers.forward(bytes, run, next);
           run = next;
-          answers.tellSkips();
+          answers.wake();
         }
         if (ledger.headIsMade) {
           answers.forward(bytes, run, upTo);

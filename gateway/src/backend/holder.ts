@@ -54,7 +54,7 @@ export interface Holder {
   /** Its statements were to be made under its own names, which the server has ignored. */
   notNamed(): void;
   /** An error has come in front of the Sync that the client has yet to send, or what it waits for is known. */
-  serverSkips(): void;
+  wake(): void;
   /** ReadyForQuery has come; true holds it back, the client will be told later. */
   beforeReady(status: number): boolean;
   /** ReadyForQuery has been forwarded (or held back). */

@@ -33,7 +33,7 @@ export abstract class OwnWaiter implements Waiter {
   beforeReady(): boolean {
     return true;
   }
-  serverSkips(): void {}
+  wake(): void {}
   afterReady(): void {}
   takesCareOf(): boolean {
     return false;

@@ -5,7 +5,7 @@ import { errorBytes, readError, readErrorFields, severityAt, wireError } from "@
 import type { Connection } from "./connection.ts";
 import { errorCondition } from "./extension-protocol.ts";
 import type { Holder } from "./holder.ts";
-import { type Ledger, owed } from "./ledger.ts";
+import { owed } from "./ledger.ts";
 import { type Statement, serverNamePrefix } from "./statements.ts";
 
 const sharedName = new RegExp(`${serverNamePrefix}\\d+`, "g");
@@ -149,7 +149,7 @@ export function skipToSync(connection: Connection, isHidden = false): void {
       holder?.notNamed();
     }
   }
-  undoNames(ledger, skipped, holder);
+  undoNames(connection, skipped, holder);
   for (let index = 0; index < skipped; index++) {
     if (ledger.head === owed.failing) {
       answers.failureOver();
@@ -160,12 +160,12 @@ export function skipToSync(connection: Connection, isHidden = false): void {
   if (sync >= 0) {
     return;
   }
-  answers.skip();
+  answers.wakeHolder();
   connection.skips();
 }
 
 /** The first `count` entries have come to nothing, so the client's names mean again what they meant before. */
-export function undoNames(ledger: Ledger, count: number, holder: Holder | undefined): void {
+export function undoNames({ ledger, answers }: Connection, count: number, holder: Holder | undefined): void {
   let unnamed: { readonly was: Statement | undefined } | undefined;
   for (let index = count - 1; index >= 0; index--) {
     const kind = ledger.kind(index);
@@ -173,9 +173,9 @@ export function undoNames(ledger: Ledger, count: number, holder: Holder | undefi
     if (name === undefined || kind === owed.bind || kind === owed.describe) {
       continue;
     }
-    // A Parse that failed has dropped the unnamed statement all the same.
+    // A Parse that failed has dropped the unnamed statement all the same, unless the client had its answer before a repeat.
     if (name === "") {
-      unnamed = { was: index === 0 ? undefined : ledger.previous(index) };
+      unnamed = { was: index === 0 && !answers.hides ? undefined : ledger.previous(index) };
     } else {
       holder?.undo(name, ledger.previous(index));
     }

@@ -116,7 +116,7 @@ export function handleMessage(
     case be.notification:
       return handleNotification(connection, bytes, start, end);
     case be.notice:
-      return severityAt(bytes, start) !== 0x57 || handleWarning(connection, bytes, start, end);
+      return (severityAt(bytes, start) !== 0x57 || handleWarning(connection, bytes, start, end)) && answers.notice();
     case be.parameterStatus:
       return handleStatus(connection, bytes, start, end);
     default:
@@ -195,7 +195,7 @@ function noteRows({ ledger, statements, answers }: Connection, shape: number | u
   // The description of a portal is that of an earlier copy, if a hidden one is yet to come.
   const copy = statement && statements.madeFor(statement);
   if ((isOurs || copy?.isAwaited === false) && copy?.noteRows(shape)) {
-    answers.skip();
+    answers.wakeHolder();
   }
 }
 
@@ -262,7 +262,7 @@ function copyInBegins(connection: Connection): void {
     }
   }
   connection.copyInBegins();
-  connection.answers.skip(); // No answer comes now, so a message that waits for one must go on.
+  connection.answers.wakeHolder(); // No answer comes now, so a message that waits for one must go on.
 }
 
 /** Codes of a server that is being stopped, or has crashed. */

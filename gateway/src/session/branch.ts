@@ -113,10 +113,10 @@ export class Branch implements Waiter {
 
   /** Since the session was last idle, it has heard of something that outlasts the open transaction. */
   #countsOnState({ state, answers, reader }: Connection): boolean {
-    const { transaction, settings, link } = this.session;
-    const hasState = state.leftForGood || (state.settingsChanged && transaction?.doesOther === true);
+    const { settings, link } = this.session;
+    const hasState = state.leftForGood || state.settingsChanged || settings.hasParts;
     const hasHeard = state.status !== txIdle || !answers.none;
-    return (hasState || settings.hasParts) && hasHeard && !reader && link.whole === undefined;
+    return hasState && hasHeard && !reader && link.whole === undefined;
   }
 
   // --- having a connection
@@ -837,12 +837,13 @@ export class Branch implements Waiter {
     this.pinning.verbatimNoMore();
   }
 
-  /** The server ignores everything up to a Sync that has not been sent yet: it may be among what is kept. */
-  serverSkips(): void {
+  /** What the next message waits for is known, or the server needs a Sync or data that may be among what is kept. */
+  wake(): void {
     if (this.#server?.skipping) {
       this.session.request?.askFailed();
     }
-    if (this.session.phase.kind === "draining") {
+    const { kind } = this.session.phase;
+    if (kind === "draining" || (kind === "parting" && this.#server?.ledger.mode === "copying in")) {
       this.goOn();
     }
   }

@@ -27,7 +27,7 @@ export class Failure {
   readonly #portals = new Map<string, Effect | undefined>();
   #isInBlock: boolean;
   #client: "unaware" | "told" | "wants to continue" = "unaware";
-  #skipping: "no" | "following" | "ignoring" = "no";
+  #skipping: "no" | "following" | "ignoring" | "for the server" = "no";
 
   constructor(session: Session, cause: WireError, isInBlock: boolean) {
     this.cause = cause;
@@ -77,7 +77,8 @@ export class Failure {
 
   /** In a block, and after a server's own error, PostgreSQL's rule is safe: skipped statements change nothing. */
   skipToSync(isServersError = false): void {
-    this.#skipping = isServersError || this.#isInBlock ? "ignoring" : "following";
+    const own = this.#isInBlock ? "ignoring" : "following";
+    this.#skipping = isServersError ? "for the server" : own;
   }
 
   synced(): void {
@@ -90,7 +91,7 @@ export class Failure {
    * keeps track of the blocks that it has begun on its shards, and doesn't end one whose BEGIN has failed.
    */
   follow(effects: readonly Effect[] | null | undefined): void {
-    if (this.#skipping === "ignoring") {
+    if (this.skips && this.#skipping !== "following") {
       return;
     }
     const mayBegin = this.#isInBlock || this.#session.link.whole === undefined;
@@ -113,7 +114,7 @@ export class Failure {
 
   noteStatement(name: string, effect: Effect | undefined): void {
     remember(this.#statements, name, effect, this.effectOfStatement(name));
-    if (effect?.kind === "begin" && this.#session.link.whole === undefined) {
+    if (effect?.kind === "begin" && this.#skipping !== "for the server" && this.#session.link.whole === undefined) {
       this.#session.statements.noteFailedBegin(name);
     }
   }

@@ -102,7 +102,7 @@ export function serverLost(
   }
   const loss = lossOf(branch, server, lastError !== undefined);
   const row = lossRowOf(loss);
-  undoNames(server.ledger, server.ledger.length, branch);
+  undoNames(server, server.ledger.length, branch);
   // It was asked for a description, or what a request that waits to be repeated may have written.
   const wasAsked = row.remedy === "another server" || (session.request?.waiting !== undefined && !loss.tied);
   if (wasAsked && !server.reader && losesServerBefore(branch, server)) {

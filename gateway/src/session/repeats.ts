@@ -5,6 +5,7 @@ import { txFailed, txIdle } from "@quorate/wire/codec.ts";
 import type { Seen } from "../backend/answers.ts";
 import type { Connection } from "../backend/connection.ts";
 import type { Trouble } from "../backend/holder.ts";
+import { owed } from "../backend/ledger.ts";
 import { isAnotherServer } from "../backend/losses.ts";
 import { handedOver } from "../backend/server-errors.ts";
 import { nature } from "../facts/nature.ts";
@@ -157,8 +158,10 @@ export function takeBack(branch: Branch, server: Connection): void {
     return;
   }
   const isRecent = session.host.nowMs() - session.activity.requestSinceMs <= takeBackWithinMs;
+  // The server may have kept the answers to earlier statements, and a request with answers can't be repeated.
+  const isOneRead = session.request?.nature === nature.reads && server.ledger.count(owed.execute) <= 1;
   // A server without the extension gives no ticket, and doesn't say what it holds.
-  const mayInterrupt = session.request?.nature === nature.reads || server.login.ticket === undefined;
+  const mayInterrupt = isOneRead || server.login.ticket === undefined;
   if (!server.cancels.isHeld && !(isRecent && mayInterrupt)) {
     return;
   }

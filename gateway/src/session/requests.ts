@@ -61,8 +61,9 @@ function handleAll(
   const { input } = session;
   const { server } = session.branch;
   const redo = session.request?.redo;
-  // A request that will be repeated must stay as it is.
-  if (server?.retired || server?.cancels.barred || redo === "ended" || redo === "elsewhere") {
+  // A server that waits for the data of a COPY notices no cancel request. A request that will be repeated must not grow.
+  const isBarred = server?.cancels.barred === true && server.ledger.mode !== "copying in";
+  if (server?.retired || isBarred || redo === "ended" || redo === "elsewhere") {
     session.to(parting);
     return start;
   }

@@ -152,12 +152,12 @@ export class Session implements LinkOwner {
 
   /** Fails the request that would be repeated, or else the next one that is handled. No transaction is open before it. */
   failRequest(error: WireError): void {
-    const copy = this.#request?.waiting;
+    const request = this.#request;
     this.#request = undefined;
     this.#transaction = undefined;
     this.#failure = new Failure(this, error, false);
-    if (copy !== undefined) {
-      failCopy(this, this.#failure, copy);
+    if (request?.waiting !== undefined) {
+      failCopy(this, this.#failure, request.waiting, request.seen.prelude);
     }
   }
 

@@ -64,8 +64,13 @@ export function failUnanswered(
     }
     if (kind !== owed.query && kind !== owed.sync && kind !== owed.functionCall) {
       messages++;
-      noteUnansweredParse(failure, ledger, index);
+      if (!hasFailed && !isDoomed) {
+        noteUnansweredParse(failure, ledger, index);
+      }
       continue;
+    }
+    if (kind === owed.query) {
+      session.statements.set("", undefined);
     }
     if (begins !== undefined || rollsBack) {
       failure = new Failure(session, hasToldLoss ? errors.rolledBack : errors.first, begins !== undefined);

@@ -20,6 +20,7 @@ import { done, ended, incomplete, type Outcome } from "./outcome.ts";
 import { parseWithoutServer } from "./prepare.ts";
 import type { Session } from "./session.ts";
 
+const havePreludes: ReadonlySet<number> = new Set([fe.parse, fe.bind, fe.describe, fe.close]);
 const bindComplete = serverMessage(be.bindComplete);
 const noData = serverMessage(be.noData);
 const noParameters = serverMessage(be.parameterDescription, Buffer.alloc(2));
@@ -84,11 +85,19 @@ export function handleInFailure(
   }
 }
 
-/** Fails a request that has waited to be repeated. It is complete, and is owed one ReadyForQuery. */
-export function failCopy(session: Session, failure: Failure, copy: Buffer): void {
+/**
+ * Fails a request that has waited to be repeated. It is complete, and is owed one ReadyForQuery. The client has had
+ * `answered` answers of its prelude.
+ */
+export function failCopy(session: Session, failure: Failure, copy: Buffer, answered: number): void {
   const message = new FrontendReader();
+  let left = answered;
   for (message.read(copy, 0, copy.length); message.isReadable; message.readNext(copy)) {
-    handleInFailure(session, failure, copy, message);
+    if (havePreludes.has(message.type) && left-- > 0) {
+      effectOf(session, failure, copy, message);
+    } else {
+      handleInFailure(session, failure, copy, message);
+    }
   }
   if (failure.skips) {
     endRequest(session, failure);

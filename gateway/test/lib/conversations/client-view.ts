@@ -60,6 +60,9 @@ export class ClientView {
     } else if (this.status === "T") {
       this.status = "E";
     }
+    if (message.type === "P" && message.statement === "" && errorOf(exchange) !== undefined) {
+      this.statements.delete("");
+    }
     this.status = statusOf(exchange) ?? this.status;
     if (statusOf(exchange) === "I") {
       this.#portals.clear();

@@ -93,8 +93,10 @@ export async function judge(
 ): Promise<void> {
   // A session that ends after an answer from the log isn't told the settings which that commit has changed.
   const last = transcript.events.findLast((each) => typeof each !== "string" && "parameters" in each);
-  if (transcript.ending !== undefined && typeof last === "object") {
-    delete last.parameters;
+  for (const each of transcript.ending === undefined ? [] : transcript.events) {
+    if (typeof each === "object" && typeof last === "object" && each.batch === last.batch) {
+      delete each.parameters;
+    }
   }
   const objections: Untrue[] = [];
   let choices: number[] | undefined = [];

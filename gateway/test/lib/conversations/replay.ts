@@ -43,11 +43,11 @@ export function claimOf(error: string | undefined): Claim | undefined {
   if (error === undefined || !/^(40001|57P0[123]|0800[67])$/.test(code ?? "")) {
     return undefined;
   }
-  if (error.includes("was committed, wholly or in part")) {
+  if (/was committed, wholly or in part|Part of the request was committed/.test(error)) {
     return "something";
   }
   const saysNothing =
-    /Nothing was committed|has committed nothing|No request was in flight|was rolled back/.test(error);
+    /Nothing (of the request )?was committed|was not executed|has committed nothing|No request was in flight|was rolled back/.test(error);
   return code === "40001" || code === "57P03" || saysNothing ? "nothing" : "unknown";
 }
 
@@ -121,7 +121,8 @@ export class Replay {
     const [first = ""] = say.statementsOf(this.#view.sqlOf(exchange.message) ?? "");
     // Only the gateway's version of this error has a hint.
     const isRefused = /\|C25P02\|.*\|H/.test(errorOf(exchange) ?? "");
-    return isRefused && this.#view.status === "E" && controlOf(first) !== "rolls back";
+    const rollsBack = controlOf(first) === "rolls back" && !exchange.message.sql?.includes("syntax error");
+    return isRefused && this.#view.status === "E" && !rollsBack;
   }
 
   #same(exchange: Exchange): void {
@@ -221,6 +222,9 @@ export class Replay {
     const allowed = new Set<string>();
     let wasOpen = view.status !== "I";
     for (const [at, { message, batch }] of request.entries()) {
+      if (message.type === "B" && message.statement === "" && this.#unnamedMayBeGone) {
+        allowed.add(view.status === "I" ? "I" : "E");
+      }
       // PostgreSQL would have refused this name, and skipped the rest.
       if (message.type === "P" && message.statement && view.statements.has(message.statement)) {
         allowed.add(view.status === "I" ? "I" : "E");
