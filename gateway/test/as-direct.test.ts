@@ -554,9 +554,9 @@ t.test("a setting that is committed under the tag ROLLBACK stays with its client
 });
 
 t.test("a Close that the server has skipped leaves the statement, also beside PREPARE", async (t) => {
-  const { enter, same } = await pairs(t);
+  const { change, enter, same } = await pairs(t);
   const pair = await enter();
-  await same(pair, "create table passing (a int)");
+  await change("create table passing (a int)");
   await sameAnswers(t, pair, wire.parse("s", "select * from passing"), wire.sync());
   await same(pair, "set search_path = nowhere");
   await same(pair, "prepare p as select");

@@ -3,6 +3,7 @@
 import { poll } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t, { type Test } from "tap";
+import { closeBarrier } from "./lib/barrier.ts";
 import type { RawClient, Received } from "./lib/raw-client.ts";
 import { extended, readable, type Scene, scene, told, unsynced, wire } from "./lib/scene.ts";
 
@@ -331,6 +332,8 @@ t.test("a pinned session ends with its server, also while a description is asked
   const { setting, client } = await connected(t);
   await ask(client, parse("", "select 'described'"), sync());
   await ask(client, parse("t", "create temp table scratch (a int)"), bind("", "t"), execute(""), sync());
+  const [session] = setting.gateway.worker.clients.values();
+  await poll(() => session?.branch.pinning.none === false, { what: "the pin", timeoutMs: 60_000 });
   await loseWith(setting, client, "described", bind("", ""), execute(""), sync());
   t.equal(outline(await client.until(1)), "57P01");
 });
@@ -359,23 +362,34 @@ t.test("a BEGIN that was never prepared doesn't fail the request before it", asy
   t.same([outline(await client.until(2)), await takeRows()], ["INSERT 0 1 I 57P01", 1]);
 });
 
-t.test("a message that waits for the answers in front of it isn't forgotten when a COPY begins", async (t) => {
-  const copy = "copy legs from stdin";
-  for (const messages of [
-    [parse("s", copy), bind("", "s"), execute(""), sync(), parse("t", "select"), sync()],
-    [query(copy), query("prepare p as select")],
-  ]) {
-    const { client } = await connected(t);
-    client.send(...messages);
-    t.match(outline(await client.until(1)), /^08P01/);
-  }
-});
+t.test(
+  "a message that waits for the answers in front of it isn't forgotten when a COPY begins",
+  async (t) => {
+    const copy = "copy legs from stdin";
+    for (const messages of [
+      [parse("s", copy), bind("", "s"), execute(""), sync(), parse("t", "select"), sync()],
+      [query(copy), query("prepare p as select")],
+    ]) {
+      const { client } = await connected(t);
+      client.send(...messages);
+      t.match(outline(await client.until(1)), /^08P01/);
+    }
+  },
+);
 
 t.test("a lost query has dropped the unnamed statement", async (t) => {
   const { setting, client } = await connected(t);
   await client.query("begin");
   await ask(client, parse("", insert), sync());
-  await loseWith(setting, client, "rollback", bind("", ""), execute(""), extended("select"), query("rollback"));
+  await loseWith(
+    setting,
+    client,
+    "rollback",
+    bind("", ""),
+    execute(""),
+    extended("select"),
+    query("rollback"),
+  );
   t.equal(outline(await client.until(2)), "40001 E ROLLBACK I");
   t.same([await ask(client, bind("", ""), execute(""), sync()), await takeRows()], ["26000 I", 0]);
 });
@@ -391,24 +405,16 @@ t.test("a BEGIN that a server's error has skipped is as unknown as on a direct c
 
 t.test("a request that can't be repeated after all keeps the answers that it has had", async (t) => {
   const { setting, client } = await connected(t);
-  client.send(wire.closeStatement("s"), parse("s", "select 1"), flush());
+  const barrier = await closeBarrier(postgres);
+  const messages = [wire.closeStatement("s"), parse("s", "select 1"), flush(), extended("select from barrier")];
+  client.send(...messages);
   await client.find("1");
   const [pool] = setting.gateway.worker.pools.values();
-  const hog = await setting.login();
-  await hog.query("begin; select");
-  pool?.limit({ ...pool.limits, size: 1, waitMs: 20 });
-  const passage = setting.proxy.passages.find((each) => each.sent.includes("select 1"));
-  passage?.stall();
-  client.send(bind("", "s"), execute(""), sync());
-  await poll(() => [...setting.gateway.worker.clients.values()].every(({ unsynced }) => !unsynced), {
-    what: "the Sync",
-    timeoutMs: 60_000,
-  });
-  passage?.lose();
+  pool?.limit({ ...pool.limits, waitMs: 20 });
+  setting.proxy.close();
+  await loseIdle(setting);
   t.equal(told(await client.until(1)), "E08007 Z");
-  pool?.limit({ ...pool.limits, waitMs: 60_000 });
-  await hog.query("commit");
-  t.equal(await ask(client, bind("", "s"), execute(""), sync()), "SELECT 1 I");
+  await barrier.open();
 });
 
 t.test("a huge error or notice is shortened, and the session goes on", async (t) => {

@@ -32,6 +32,7 @@
  */
 #include "quorate.h"
 
+#include "access/parallel.h"
 #include "access/sysattr.h"
 #include "access/xact.h"
 #include "access/xlog.h"
@@ -240,7 +241,7 @@ quorate_tell(const char *parameter, const char *value)
 {
 	StringInfoData message;
 
-	if (whereToSendOutput != DestRemote || proc_exit_inprogress)
+	if (whereToSendOutput != DestRemote || proc_exit_inprogress || IsParallelWorker())
 		return;
 	pq_beginmessage(&message, PqMsg_ParameterStatus);
 	pq_sendstring(&message, parameter);

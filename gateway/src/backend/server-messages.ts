@@ -116,7 +116,10 @@ export function handleMessage(
     case be.notification:
       return handleNotification(connection, bytes, start, end);
     case be.notice:
-      return (severityAt(bytes, start) !== 0x57 || handleWarning(connection, bytes, start, end)) && answers.notice();
+      return (
+        (severityAt(bytes, start) !== 0x57 || handleWarning(connection, bytes, start, end)) &&
+        answers.notice()
+      );
     case be.parameterStatus:
       return handleStatus(connection, bytes, start, end);
     default:

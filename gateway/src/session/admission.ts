@@ -31,7 +31,8 @@ export function admit(branch: Branch, server: Connection, facts: StatementFacts)
   const { ledger } = server;
   // The server may yet skip the messages that give it the client's own names.
   const isUnsure = namesItself || (facts.sqlPrepare && ledger.count(owed.nameHidden) > 0);
-  const isAnswerDue = ledger.length > 0 && ledger.mode !== "copying in" && (!session.unsynced || ledger.countReady() > 0);
+  const isAnswerDue =
+    ledger.length > 0 && ledger.mode !== "copying in" && (!session.unsynced || ledger.countReady() > 0);
   if (isUnsure && isAnswerDue) {
     session.to(draining);
     return false;

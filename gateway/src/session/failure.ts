@@ -114,7 +114,11 @@ export class Failure {
 
   noteStatement(name: string, effect: Effect | undefined): void {
     remember(this.#statements, name, effect, this.effectOfStatement(name));
-    if (effect?.kind === "begin" && this.#skipping !== "for the server" && this.#session.link.whole === undefined) {
+    if (
+      effect?.kind === "begin" &&
+      this.#skipping !== "for the server" &&
+      this.#session.link.whole === undefined
+    ) {
       this.#session.statements.noteFailedBegin(name);
     }
   }

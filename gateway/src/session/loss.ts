@@ -129,7 +129,8 @@ export function serverLost(
     case "session ends":
       if (lastError === undefined && !loss.torn) {
         const { verdict } = server;
-        const committed = verdict?.committed === "nothing" && verdict.sinceError ? "something" : loss.committed;
+        const committed =
+          verdict?.committed === "nothing" && verdict.sinceError ? "something" : loss.committed;
         session.send(errorBytes(pinnedSessionLost(reason, isInFlight(loss, server), committed)));
       }
       session.link.close();

@@ -47,7 +47,9 @@ export function claimOf(error: string | undefined): Claim | undefined {
     return "something";
   }
   const saysNothing =
-    /Nothing (of the request )?was committed|was not executed|has committed nothing|No request was in flight|was rolled back/.test(error);
+    /Nothing (of the request )?was committed|was not executed|has committed nothing|No request was in flight|was rolled back/.test(
+      error,
+    );
   return code === "40001" || code === "57P03" || saysNothing ? "nothing" : "unknown";
 }
 
