@@ -406,7 +406,12 @@ t.test("a BEGIN that a server's error has skipped is as unknown as on a direct c
 t.test("a request that can't be repeated after all keeps the answers that it has had", async (t) => {
   const { setting, client } = await connected(t);
   const barrier = await closeBarrier(postgres);
-  const messages = [wire.closeStatement("s"), parse("s", "select 1"), flush(), extended("select from barrier")];
+  const messages = [
+    wire.closeStatement("s"),
+    parse("s", "select 1"),
+    flush(),
+    extended("select from barrier"),
+  ];
   client.send(...messages);
   await client.find("1");
   const [pool] = setting.gateway.worker.pools.values();
