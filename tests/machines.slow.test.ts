@@ -185,7 +185,10 @@ const restore: Step = async (test, on, append) => {
   test.comment(`all together have stopped after ${Math.round(performance.now() - sinceMs)} ms`);
   const address = on.site.address("r1");
   await on.copy("backup.json", "laptop", "r1");
-  await on.init("r1", `quorate node init --address ${address} --from-backup backup.json --to-name before`);
+  await on.init(
+    "r1",
+    `quorate node init --address ${address} --no-backup --from-backup backup.json --to-name before`,
+  );
   for (const [at, machine] of ["r2", "r3"].entries()) {
     on.boot(machine, "quorate node run", { QUORATE_JOIN: address, QUORATE_TOKEN: on.tokens[at] ?? "" });
   }

@@ -21,5 +21,16 @@ test("the last segment counts as archived, but has not arrived", async (t) => {
   for (const machine of [1, 2]) {
     writeFileSync(on.file(machine, "backup/pgbackrest-archive-push"), "#!/bin/sh\nexit 0\n");
   }
-  t.match((await plan()).mayLackCommits, /The archive ends before the cluster's last WAL/);
+  t.match(await on.run(1, "restore latest"), {
+    code: 1,
+    stderr: /the archive ends with \w{24}, before the cluster's last WAL.*--from-backup/,
+  });
+
+  for (const machine of [1, 2]) {
+    writeFileSync(on.file(machine, "backup/pgbackrest-archive-push"), "#!/bin/sh\nexit 1\n");
+  }
+  t.match(await on.run(1, "restore latest"), {
+    code: 1,
+    stderr: /could not archive its last WAL.*--from-backup/,
+  });
 });

@@ -93,5 +93,10 @@ t.test("init names the option that is invalid", async (test) => {
   const code = "bad_option";
   await test.rejects(init({ ...options, major: "16" }), { code, message: /^--major "16" .*17 or 18/ });
   await test.rejects(init({ ...options, names: "a b" }), { code, message: /^--names "a b" .*Write names/ });
+  await test.rejects(
+    init(options),
+    { code, message: /add --backup .* --no-backup/ },
+    "backups need a choice",
+  );
   test.notOk(existsSync(options.dir));
 });

@@ -264,6 +264,7 @@ export const clusterSpecSchema = z
       ),
     storage,
     backup: backup.optional(),
+    noBackup: z.boolean().optional().describe("A cluster without backup must set this to true."),
     postgres: z
       .object({
         major: z

@@ -32,7 +32,7 @@ t.test("with an API server", { skip: await whyNoApiServer() }, async (t) => {
       input: JSON.stringify({ apiVersion: "quorate.dev/v1alpha1", kind, metadata: { name }, spec }),
     });
   const storage = { size: "1Gi" };
-  const cluster = (name: string, more = {}) => apply("Cluster", name, { storage, ...more });
+  const cluster = (name: string, more = {}) => apply("Cluster", name, { storage, noBackup: true, ...more });
   let log = "";
   const when = (object: string, path: string, pattern = /./) =>
     poll(async () => pattern.exec(await field(object, path))?.input, {

@@ -9,7 +9,8 @@ import type { Roster, Shard } from "../src/roster.ts";
 import { clusterSpecSchema } from "../src/spec.ts";
 
 const owner = { name: "shop", namespace: "default", uid: "u", image: "i" };
-const specWith = (more: object) => clusterSpecSchema.parse({ storage: { size: "1Gi" }, ...more });
+const specWith = (more: object) =>
+  clusterSpecSchema.parse({ storage: { size: "1Gi" }, noBackup: true, ...more });
 
 function made(more: object, host = "10.0.0.1", stage: Shard["stage"] = "joined") {
   const node = { id: "n1", seat: 0, stage: "member", host } as const;

@@ -116,3 +116,15 @@ t.test("a step that has failed is told once, and briefly in the column STATUS", 
   t.match(message, /^no node answers.{100,200} … \("kubectl describe qcluster" has the rest\)$/);
   t.same(warnings, [problem]);
 });
+
+t.test("a cluster without backups needs a choice, but one that runs without it goes on", async (t) => {
+  const refusal = /^backup: .*noBackup: true/;
+  t.match(new World().change({ noBackup: false }), refusal, "a new one");
+  const running = new World();
+  running.happen('{"noBackup": false, "backup": {"url": "s3://b"}}');
+  t.match(running.change({ backup: undefined }), refusal, "one that drops its backups");
+  t.equal(running.change({ backup: undefined, noBackup: true }), undefined);
+  t.same(reported(running.facts()).warnings, []);
+  t.equal(running.change({ noBackup: undefined, nodes: 5 }), undefined);
+  t.match(reported(running.facts()).warnings, [/^There are no backups/]);
+});

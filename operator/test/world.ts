@@ -92,7 +92,7 @@ const rules = (policy: string, nodes: readonly Pick<RosterNode, "id" | "zone" | 
 
 export class World {
   roster: Roster = {
-    spec: clusterSpecSchema.parse({ storage: { size: "1Gi" } }),
+    spec: clusterSpecSchema.parse({ storage: { size: "1Gi" }, noBackup: true }),
     ...{
       zones: ["a", "b", "c"],
       major: 18,

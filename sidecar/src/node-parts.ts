@@ -79,9 +79,6 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     !processHost.isShared,
   );
   const { registry } = metrics;
-  if (backup !== undefined) {
-    registerBackupMetrics(registry, () => backup.report());
-  }
   checks.registerMetrics(registry);
   registerPointMetrics(registry, () => shards.service?.points?.state);
   registerBudgetMetrics(registry, connections);
@@ -122,7 +119,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     twin.state !== undefined || config.isTwin === true || node.hold !== undefined;
   const pooler = poolerOf(context, core, shards, twin);
   const secrets = new NodeSecrets({ config, paths, owner, node, recordStore });
-  const backupSettings = new SettingsFollower({ file, config, recordStore, backup, status, restart });
+  const backupSettings = backupSettingsOf(context, core, registry, restart);
   const jobs = new JobService({ config, recordStore, status, isHeld: isUpgrading, registry, logger });
   const growth = new GrowthService({ config, recordStore, status, registry, logger });
   const membership: Membership = new Membership({
@@ -194,6 +191,24 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
   const served = { shards, twin, pooler, secrets, backupSettings, jobs, membership, history, inspector };
   const workers = { growth, materializer, extensions };
   return { ...core, ...served, ...workers, slots, suspender, connections, registry, list };
+}
+
+function backupSettingsOf(
+  { file, config, processHost }: NodeContext,
+  { recordStore, backup, status }: Core,
+  registry: SidecarMetrics["registry"],
+  restart: () => void,
+): SettingsFollower {
+  const isOfFleet = processHost.isShared;
+  const settings = new SettingsFollower({ file, config, recordStore, backup, status, restart, isOfFleet });
+  if (backup !== undefined) {
+    registerBackupMetrics(
+      registry,
+      () => backup.report(),
+      () => settings.isKeyUnsaved,
+    );
+  }
+  return settings;
 }
 
 /** Loads the node, the cluster's record, and the parts that contribute to the node's status. */

@@ -49,7 +49,9 @@ await t.test("machines come back, and are all lost", async (test) => {
     rmSync(on.file(machine), { recursive: true });
   }
   const place = `--address 127.0.0.1 --port ${on.port(4)} --no-start`;
-  const { tokens } = JSON.parse(await on.done(4, `node init ${place} --from-backup ${secret} --json`));
+  const { tokens } = JSON.parse(
+    await on.done(4, `node init ${place} --no-backup --from-backup ${secret} --json`),
+  );
   on.boot(4);
   test.ok(await has(4, 110), "the restored machine has it from the repository alone");
   await on.join(5, 4, tokens[0]);

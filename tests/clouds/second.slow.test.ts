@@ -130,7 +130,7 @@ test("shards", async (t) => {
     writeFileSync(place("home.json"), JSON.stringify({ ...secret, shards: undefined }));
     await cluster.run("backup", "now");
     process.env["XDG_CONFIG_HOME"] = place("config");
-    const words = `node init --single --no-start --cluster other --address 127.0.0.1 --port ${await freePortRange()}`;
+    const words = `node init --single --no-backup --no-start --cluster other --address 127.0.0.1 --port ${await freePortRange()}`;
     const init = (dir: string) =>
       quorate(...words.split(" "), "--dir", dir, "--from-backup", place("home.json"));
     process.env["QUORATE_POD"] = "{}";

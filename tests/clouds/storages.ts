@@ -62,6 +62,94 @@ const json = (value: object, status = 200): Answer => ({ status, body: JSON.stri
 const gcsError = (status: number, reason: string, message: string): Answer =>
   json({ error: { code: status, message, errors: [{ reason }] } }, status);
 
+const s3Error = (status: number, code: string): Answer => ({
+  status,
+  body: `<Error><Code>${code}</Code></Error>`,
+});
+const tag = (name: string, ...inside: (string | number)[]): string => `<${name}>${inside.join("")}</${name}>`;
+
+/** The S3 bucket "pail", which keeps versions, and whose policy refuses a write without this KMS key. */
+export async function startProtectedS3(t: Test, tls: Tls, kmsKey: string) {
+  /** Newest first. A version without data marks a deletion. */
+  const objects = new Map<string, { id: string; at: Date; data: Buffer | undefined }[]>();
+  const uploads = new Map<string, Buffer[]>();
+  const store = (key: string, data?: Buffer): void => {
+    objects.set(key, [
+      { id: randomBytes(8).toString("hex"), at: new Date(), data },
+      ...(objects.get(key) ?? []),
+    ]);
+  };
+  const list = (query: URLSearchParams): Answer => {
+    const [prefix, hasVersions] = [query.get("prefix") ?? "", query.has("versions")];
+    const keys = [...objects.keys()]
+      .filter((key) => key.startsWith(prefix) && (hasVersions || objects.get(key)?.[0]?.data))
+      .sort();
+    const below = (key: string): string =>
+      query.has("delimiter") ? key.slice(0, key.indexOf("/", prefix.length) + 1) : "";
+    const entries = keys
+      .filter((key) => !below(key))
+      .flatMap((key) =>
+        (objects.get(key) ?? [])
+          .slice(0, hasVersions ? undefined : 1)
+          .map(({ id, at, data }) =>
+            tag(
+              hasVersions ? (data ? "Version" : "DeleteMarker") : "Contents",
+              tag("Key", key),
+              tag("VersionId", id),
+              tag("LastModified", at.toISOString()),
+              tag("Size", data?.length ?? 0),
+            ),
+          ),
+      );
+    const folders = [...new Set(keys.map(below))]
+      .filter(Boolean)
+      .map((each) => tag("CommonPrefixes", tag("Prefix", each)));
+    return { body: tag("Result", tag("IsTruncated", "false"), ...entries, ...folders) };
+  };
+  const write = (key: string, query: URLSearchParams, body: Buffer): Answer => {
+    const parts = uploads.get(key) ?? [];
+    if (query.has("uploads")) {
+      uploads.set(key, []);
+    } else if (query.has("partNumber")) {
+      parts[Number(query.get("partNumber")) - 1] = body;
+    } else {
+      store(key, query.has("uploadId") ? Buffer.concat(parts) : body);
+    }
+    return { headers: { etag: "etag" }, body: tag("Result", tag("UploadId", "upload"), tag("ETag", "etag")) };
+  };
+  const url = await serve(t, tls, ({ pathname, searchParams: query }, { method, headers }, body) => {
+    const key = decodeURIComponent(pathname).replace(/^\/pail\/?/, "");
+    if (method === "DELETE" || query.has("delete")) {
+      for (const each of key ? [key] : (String(body).match(/(?<=<Key>)[^<]+/g) ?? [])) {
+        store(each);
+      }
+      return { body: tag("DeleteResult") };
+    }
+    if (method === "PUT" || method === "POST") {
+      const isAllowed =
+        query.has("uploadId") || headers["x-amz-server-side-encryption-aws-kms-key-id"] === kmsKey;
+      return isAllowed ? write(key, query, body) : s3Error(403, "AccessDenied");
+    }
+    if (key === "") {
+      return list(query);
+    }
+    const found = objects.get(key)?.find(({ id }) => (query.get("versionId") ?? id) === id);
+    const [, first = 0, last] = /(\d+)-(\d*)/.exec(headers.range ?? "") ?? [];
+    return found?.data === undefined
+      ? s3Error(404, "NoSuchKey")
+      : {
+          headers: { "last-modified": found.at.toUTCString() },
+          body: found.data.subarray(Number(first), last ? Number(last) + 1 : undefined),
+        };
+  });
+  const deleteAll = (): void => {
+    for (const key of objects.keys()) {
+      store(key);
+    }
+  };
+  return { url, deleteAll };
+}
+
 /** The part of the JSON API that pgBackRest uses, with the bucket "backups". Tokens aren't checked. */
 export async function startGcs(t: Test, tls: Tls) {
   const objects = new Map<string, { data: Buffer; updated: string }>();

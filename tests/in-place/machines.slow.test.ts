@@ -135,7 +135,7 @@ t.test("three machines", async (test) => {
   ]);
   const spare = path.join(cluster.dir, "spare");
   const init = await quorate(
-    ..."node init --single --no-start --address 127.0.0.1".split(" "),
+    ..."node init --single --no-backup --no-start --address 127.0.0.1".split(" "),
     "--port",
     String(await freePortRange()),
     "--dir",

@@ -13,6 +13,8 @@ await addBucket(lab);
 
 const specOf = ({ name }: Shop, nodes: number) => ({
   ...small,
+  // The last release doesn't know this field.
+  noBackup: undefined,
   nodes,
   // Longer than the life of a connection in the pool.
   gateways: { replicas: 1, lingerSeconds: 15 },

@@ -54,7 +54,12 @@ export async function addBucket(lab: Kubernetes, name = "backups", secret = "buc
   await putSecret(lab, secret, { ...variables, "ca.crt": authority });
 }
 
-export const small = { nodes: 1, storage: { size: "2Gi" }, gateways: { replicas: 1, lingerSeconds: 0 } };
+export const small = {
+  nodes: 1,
+  noBackup: true,
+  storage: { size: "2Gi" },
+  gateways: { replicas: 1, lingerSeconds: 0 },
+};
 
 export class Shop {
   readonly lab: Kubernetes;

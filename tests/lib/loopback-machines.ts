@@ -58,7 +58,7 @@ export class LoopbackMachines {
         rmSync(on.root, { recursive: true, force: true });
       }
     });
-    const backup = withBackups ? ` --backup ${on.root}/backups` : "";
+    const backup = withBackups ? ` --backup ${on.root}/backups` : release === undefined ? " --no-backup" : "";
     const { tokens } = JSON.parse(await on.done(1, `node init ${on.#place(1)}${backup}${moreOfInit} --json`));
     on.boot(1);
     for (let machine = 2; machine <= count; machine++) {

@@ -62,7 +62,8 @@ test("a restore to a moment before a recovery", async (t) => {
   t.match(await planOf("--to-time", outage), { abandoned: true, backup: point.backups.s2 });
   t.match(await planOf("latest"), { abandoned: false });
   t.match(await cluster.try("restore", "--dry-run", "--to-time", outage), {
-    stderr: /A recovery or a promotion of s2 lies between/,
+    code: 1,
+    stderr: /a recovery or a promotion of s2 lies between/,
   });
 
   for (const [target, balances] of [

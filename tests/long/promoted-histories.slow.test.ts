@@ -54,7 +54,10 @@ t.test("restores after a promotion", async (test) => {
   ] as const;
   for (const [machine, target, last] of copies) {
     const place = `--address 127.0.0.1 --port ${on.port(machine)} --no-start --single`;
-    const { code, stderr } = await on.run(machine, `node init ${place} --from-backup ${secret} ${target}`);
+    const { code, stderr } = await on.run(
+      machine,
+      `node init ${place} --no-backup --from-backup ${secret} ${target}`,
+    );
     test.match({ code, stderr }, { code: 0 }, target);
     test.equal(/has abandoned/.test(stderr), last === "lost");
     on.boot(machine);

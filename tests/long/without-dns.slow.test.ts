@@ -114,7 +114,9 @@ test("a cluster of named nodes needs no resolver", { skip: !canIsolate && "needs
   };
 
   const place = (id: string): string[] => ["--address", `${id}.quorate.test`, "--port", String(portOf(id))];
-  const [, ...tokens] = await boot("n1", "init", ...place("n1")).says(/--token (\w+)\n.*--token (\w+)\n/);
+  const [, ...tokens] = await boot("n1", "init", "--no-backup", ...place("n1")).says(
+    /--token (\w+)\n.*--token (\w+)\n/,
+  );
   for (const [at, id] of ["n2", "n3"].entries()) {
     const words = [`n1.quorate.test:${portOf("n1")}`, "--token", tokens[at] ?? "", "--id", id, ...place(id)];
     await boot(id, "join", ...words).says(/the sidecar runs/);

@@ -128,7 +128,7 @@ t.test("machines, with certificates and backups: planned leader changes", async 
   t.same(await sql(copy.superuser("n1", "shop"), ordersSql), orders, "a restore has all orders");
   const spare = path.join(cluster.dir, "spare");
   process.env["XDG_CONFIG_HOME"] = path.join(cluster.dir, "config");
-  const init = `node init --single --no-start --address 127.0.0.1 --port ${await freePortRange()}`;
+  const init = `node init --single --no-backup --no-start --address 127.0.0.1 --port ${await freePortRange()}`;
   t.match(await quorate(...init.split(" "), "--dir", spare, "--from-backup", secret), { code: 0 });
   t.equal(majorOfNode(spare), 18, "the secret from the time of the switch leads to the new backups");
 });

@@ -74,7 +74,7 @@ const needServers = [
   "up --dir DIR",
   "down --dir DIR",
   "prepare",
-  "node init --address 10.0.1.1 --single --dir DIR",
+  "node init --address 10.0.1.1 --single --no-backup --dir DIR",
   "node run --dir DIR",
   "branch --into copy --dir DIR",
   "fleet up --dir DIR",

@@ -86,8 +86,10 @@ await t.test("a branch and a restore inherit the policy, if their nodes fit it",
   await run("policy set cross-zone --tenant shop");
   await test.resolves(run("fleet create shop --nodes 3 --idle 0"), "the policy is no option of create");
   await run("branch shop two --nodes 2");
+  test.match(await run("branch two like"), { seats: { length: 2 } }, "it has its original's number of nodes");
+  await run("fleet drop like --yes");
   test.match(await rulesetOf("two"), { policy: "cross-zone" });
-  const { stderr } = await quorate("branch", "two", "one", "--dir", fleet.dir);
+  const { stderr } = await quorate("branch", "two", "one", "--nodes=1", "--dir", fleet.dir);
   test.match(stderr, /WARNING: one gets the policy majority, because its original's policy cross-zone can't/);
   test.match(await rulesetOf("one"), { policy: "majority" });
   test.match(await run("fleet drop two --yes"), { kept: { isWhole: true, segment: String } });

@@ -23,9 +23,8 @@ test("one shard", (t) =>
         await run("restore", "latest");
         writeFileSync(secret, await run("secret", "backup"));
         const place = `--address 127.0.0.1 --port ${on.port(4)} --no-start --single`;
-        t.match(await on.run(4, `node init ${place} --from-backup ${secret}`), {
+        t.match(await on.run(4, `node init ${place} --no-backup --from-backup ${secret}`), {
           code: 0,
-          stdout: /the policy majority.*"quorate policy set"/,
           stderr: /MAY LACK THE NEWEST COMMITS.*"quorate restore latest"/,
         });
         on.boot(4);

@@ -83,7 +83,7 @@ const withFleetOptions = (command: Command): Command =>
       "allow imports only from these servers: host names, *.DOMAIN or networks",
     );
 
-const withDatabaseOptions = (command: Command, nodes: number): Command =>
+const withDatabaseOptions = (command: Command, nodes: number | string): Command =>
   command
     .option("--nodes <count>", `the number of nodes (default: ${nodes})`, positiveInteger)
     .option(
@@ -275,7 +275,7 @@ function addBranch(program: Command): void {
       "quorate branch --into /srv/try --at yesterday",
       "the directory of the local cluster or of the fleet (default: the same as for their other commands)",
     ),
-    1,
+    "in a fleet as many as the original has, otherwise 1",
   )
     .argument("[database]", "in a fleet: the database to copy")
     .argument("[name]", "in a fleet: the name of the copy (default: DATABASE-branch)")

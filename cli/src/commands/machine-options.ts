@@ -8,12 +8,11 @@ import { newToken, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { backupOption } from "@quorate/control/backups/backup-option.ts";
+import { backupOption, backupOptionOfCopy } from "@quorate/control/backups/backup-option.ts";
 import { withChoice } from "@quorate/control/backups/chosen-repository.ts";
 import { endingWithDoubts } from "@quorate/control/backups/newest-commits.ts";
-import { policyAdvice } from "@quorate/control/backups/restore.ts";
 import { findNode } from "@quorate/control/deployment/deployment.ts";
-import { anyNode, grpcAddress } from "@quorate/control/deployment/observe.ts";
+import { anyNode, describeAll, grpcAddress } from "@quorate/control/deployment/observe.ts";
 import {
   defaultPort,
   formatAddress,
@@ -29,6 +28,7 @@ import { type InitRequest, initNode, planFirstNode } from "@quorate/control/prov
 import { joinNode, planJoin } from "@quorate/control/providers/machines/join.ts";
 import {
   checkMachine,
+  checkMinor,
   checkNoAdoption,
   configText,
   inNewDirectory,
@@ -49,7 +49,9 @@ import { manage } from "@quorate/proto/management.ts";
 import { parseHostNames, parseMajor, parseResourceManagerId } from "./options.ts";
 
 type Texts = { readonly [name in (typeof variables)[number]]?: string | undefined };
-export type MachineOptions = Texts & {
+export type MachineOptions = Omit<Texts, "backup"> & {
+  /** False: the user has chosen to have no backups. */
+  readonly backup?: string | false | undefined;
   readonly dir?: string;
   readonly single?: boolean;
   readonly adopt?: string;
@@ -96,7 +98,7 @@ function withVariables(options: MachineOptions): MachineOptions {
     const variable = `QUORATE_${name.replace(/[A-Z]/g, "_$&").toUpperCase()}`;
     const value = process.env[variable];
     delete process.env[variable];
-    return value ? [[name, value]] : [];
+    return value ? [[name, name === "backup" && value === "none" ? false : value]] : [];
   });
   return { ...Object.fromEntries(found), ...options };
 }
@@ -199,7 +201,8 @@ export async function init(given: MachineOptions): Promise<void> {
       "the address at which other machines reach this one is missing: add --address, or set QUORATE_ADDRESS",
     );
   }
-  const part = backup === undefined ? undefined : backupOption(backup, process.env);
+  const readPlace = options.fromBackup === undefined ? backupOption : backupOptionOfCopy;
+  const part = typeof backup === "string" ? readPlace(backup, process.env) : undefined;
   const printed = single === true || options.tokens !== undefined ? [] : [newToken(), newToken()];
   const request: InitRequest = {
     ...options,
@@ -223,6 +226,11 @@ export async function init(given: MachineOptions): Promise<void> {
     );
     return;
   }
+  if (backup === undefined) {
+    throw bad(
+      "say where backups go: add --backup s3://bucket/path, or a directory that all machines share. To do without backups, add --no-backup, or set QUORATE_BACKUP=none",
+    );
+  }
   let isInvited = false;
   const inviteEarly = (planned: Welcome): void => {
     isInvited = true;
@@ -236,16 +244,13 @@ export async function init(given: MachineOptions): Promise<void> {
     `This machine is node ${welcome.node.id} of the new cluster ${welcome.shared.cluster}. "quorate url" prints its connection string.`,
   );
   say(
-    backup === undefined
-      ? "It makes NO BACKUPS, because --backup is missing."
+    backup === false
+      ? 'It makes NO BACKUPS. "quorate backup set" adds them.'
       : 'Backups are encrypted. Keep the output of "quorate secret backup" in a safe place: no restore works without it.',
   );
   const { binDir } = loadSidecarConfig(path.join(request.machine.dir, machineFiles.config)).postgres;
   for (const warning of securityWarnings([await versionOfPrograms(binDir)])) {
     say(warning);
-  }
-  if (options.fromBackup !== undefined) {
-    say(policyAdvice);
   }
   if (isInvited) {
     say(
@@ -282,6 +287,10 @@ export async function rebuild(id: string, options: MachineOptions & Target): Pro
   await checkMachine(machine);
   checkNoAdoption(machine.dir);
   const welcome = await manage(grpcAddress(await anyNode(cluster)), "welcome", { id });
+  await checkMinor(
+    (await describeAll(cluster)).map(({ versions }) => versions.postgres),
+    welcome.shared.major,
+  );
   await inNewDirectory(machine.dir, async () => {
     // As at a sidecar's first start. Data that is put here before that start is then a new life, like later.
     const { promise } = nodePaths(machine.dir);

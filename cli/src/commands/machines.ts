@@ -80,6 +80,7 @@ function addFirstNode(node: Command): void {
       "--backup <place>",
       "where to store backups: s3://…, gs://…, azure://…, a directory that all machines share, or a .json file with backup settings",
     )
+    .option("--no-backup", "don't make backups or archive WAL (a new cluster needs this option or --backup)")
     .addOption(
       new Option("--set <name=value>", "a PostgreSQL setting for every node (repeatable)").argParser(
         parseSetting,

@@ -1,6 +1,6 @@
 /** The lines of pgBackRest's configuration for a cloud's storage. Pure; secrets and variables come as values. */
 import { hostPort, urlHost } from "@quorate/common";
-import type { Bucket } from "@quorate/config/backup-config.ts";
+import type { BackupConfig, Bucket } from "@quorate/config/backup-config.ts";
 
 export type Lines = readonly (readonly [string, string | number])[];
 export type Variables = Readonly<Record<string, string | undefined>>;
@@ -49,6 +49,7 @@ function linesOfType(bucket: Bucket, { keys, keyFile, env }: BucketAccess): Line
               ["s3-key", s3Key],
               ["s3-key-secret", s3KeySecret],
             ] as const)),
+        ...(bucket.kmsKeyId === undefined ? [] : ([["s3-kms-key-id", bucket.kmsKeyId]] as const)),
         ...portLines,
       ];
     case "gcs":
@@ -73,6 +74,12 @@ function linesOfType(bucket: Bucket, { keys, keyFile, env }: BucketAccess): Line
       return bucket satisfies never;
   }
 }
+
+/** They can't be in the configuration, because pgBackRest takes --repo only from its command line. */
+export const asOfOptions = ({ asOf }: BackupConfig): string[] =>
+  asOf === undefined
+    ? []
+    : ["--repo=1", `--repo-target-time=${asOf.toISOString().slice(0, 19).replace("T", " ")}+00`];
 
 export function bucketLines(bucket: Bucket, access: BucketAccess): Lines {
   const lines: Lines = [

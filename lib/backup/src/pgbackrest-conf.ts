@@ -2,7 +2,7 @@
 import { libpqHost } from "@quorate/common";
 import { type BackupConfig, type RepositoryChoice, remoteRepository } from "@quorate/config/backup-config.ts";
 import { shellQuote } from "./archive-command.ts";
-import { type BucketKeys, bucketLines, type Lines, type Variables } from "./bucket-conf.ts";
+import { asOfOptions, type BucketKeys, bucketLines, type Lines, type Variables } from "./bucket-conf.ts";
 import { type Machine, processesFor } from "./processes.ts";
 
 export { shellQuote } from "./archive-command.ts";
@@ -259,7 +259,10 @@ export function getScript(
   histories: readonly string[],
   prefetches = false,
 ): string {
-  const options = `--config=${shellQuote(conf)} --stanza=${shellQuote(stanza)} --pg1-path=${shellQuote(dataDirectory)}`;
+  const options = [
+    `--config=${shellQuote(conf)} --stanza=${shellQuote(stanza)} --pg1-path=${shellQuote(dataDirectory)}`,
+    ...asOfOptions(config).map(shellQuote),
+  ].join(" ");
   const known = histories.length === 0 ? "none" : histories.join("|");
   return [
     "#!/bin/sh",

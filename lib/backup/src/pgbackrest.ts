@@ -19,6 +19,7 @@ import { type BackupConfig, remoteRepository } from "@quorate/config/backup-conf
 import { noAnswerExitCode } from "./archive-command.ts";
 import { type ArchiveListing, type ListedEntry, ListingBuilder, ListingReader } from "./archive-listing.ts";
 import { type BackupFailure, explainFailure } from "./backup-failures.ts";
+import { asOfOptions } from "./bucket-conf.ts";
 import { type BackupPaths, repositoryPath } from "./pgbackrest-conf.ts";
 import { inParallel } from "./processes.ts";
 import { probeTimeoutMs, RepositoryHangs, repositoryAccess } from "./repository-access.ts";
@@ -80,7 +81,7 @@ export class Pgbackrest {
   /** Throws BackupError. */
   async command(what: string, args: readonly string[], options: CommandOptions = {}): Promise<RunResult> {
     const { config, stanza, paths } = this.#options;
-    const all = [`--config=${paths.conf}`, `--stanza=${stanza}`, ...args];
+    const all = [`--config=${paths.conf}`, `--stanza=${stanza}`, ...asOfOptions(config), ...args];
     const result = await this.#run(what, config.pgbackrest, all, options);
     if (result.code === 0) {
       return result;

@@ -37,7 +37,6 @@ export type RestoreDataOptions = {
   /** Of the programs; default: our own. */
   readonly niceness?: number | undefined;
   readonly onProgress: (progress: RestoreProgress) => void;
-  readonly onWarning?: (line: string) => void;
   /** With the restored server, before it is stopped. */
   readonly work?: (client: ReplayClient, signal: AbortSignal) => Promise<void>;
   /** What the copy is for, if it has no room. */
@@ -179,7 +178,13 @@ async function replayPlan(
   };
   const onLsn = (lsn: string): void => options.onProgress({ kind: "replay", lsn });
   const replay = (to: ReplayTarget, noLaterThan?: string): Promise<void> =>
-    replayFromArchive({ ...options, work, onLsn, onLastFetched, noLaterThan }, plan, listing, to);
+    // A replay to a time is only the check below, and its result isn't kept.
+    replayFromArchive(
+      { ...options, work: to.kind === "time" ? undefined : work, onLsn, onLastFetched, noLaterThan },
+      plan,
+      listing,
+      to,
+    );
   /** False: the WAL ends before the target. Another replay continues from there. */
   const reaches = (to: ReplayTarget, noLaterThan?: string): Promise<boolean> =>
     replay(to, noLaterThan).then(
@@ -207,11 +212,11 @@ async function replayPlan(
   }
   // The search trusts that times rise. If a clock was set back, Postgres meets a later commit on the way, and stops.
   if (lastChecked !== undefined && (await reaches(target, lastChecked))) {
-    options.onWarning?.(
-      `WARNING: the copy ends early, at a commit that is dated after ${target.time}, although the WAL goes on with commits from before that moment. ` +
-        `Probably a leader's clock was set back. To get those commits too, restore with --to-lsn ${lsn} --timeline ${plan.timeline}`,
+    throw backupErrors.error(
+      "nothing_to_restore",
+      `the WAL has a commit that is dated after ${target.time}, and goes on with commits from before that moment. ` +
+        `Probably a leader's clock was set back. To get all of these commits, restore with --to-lsn ${lsn} --timeline ${plan.timeline}`,
     );
-    return "target";
   }
   if (!(await reaches({ kind: "lsn", lsn }, plan.lastSegment))) {
     await replay({ kind: "latest" }, lastFetched); // no record follows the last commit

@@ -99,7 +99,7 @@ export function storageFailure(output: string, detail: string): Failure | undefi
     return {
       code: "repository_forbidden",
       message: `the key or identity lacks a right in the storage: ${words}`,
-      todo: "let it list the bucket, and read, write and delete below the repository's path (docs/backup-storage.md names the rights)",
+      todo: "let it list the bucket, and read, write and delete below the repository's path (docs/backup.md names the rights). If the policy of an S3 bucket demands a KMS key, add ?kms-key=ID to the place",
     };
   }
   const isMissing = status === 404 && /^(NoSuchBucket|ContainerNotFound|notFound)$/.test(code);

@@ -3,7 +3,7 @@
 import { readFileSync, writeFileSync } from "node:fs";
 import { appendFile } from "node:fs/promises";
 import path from "node:path";
-import { postgresUser, runAsPostgres } from "@quorate/common";
+import { messageOf, postgresUser, runAsPostgres } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
 import t from "tap";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
@@ -63,7 +63,7 @@ let made = 0;
 async function restoreTo(
   time: string,
   work: (client: ReplayClient) => Promise<unknown>,
-  { listed = lastSegment, missing = [] as string[], restore = restoreData, warnings = [] as string[] } = {},
+  { listed = lastSegment, missing = [] as string[], restore = restoreData } = {},
 ): Promise<string> {
   const data = inside(`restored${made++}`);
   const script = `${data}.pgbackrest`;
@@ -94,7 +94,6 @@ async function restoreTo(
     pgbackrest: { command },
     source: { plan, listing: { histories: [], segments: [] } },
     onProgress: () => undefined,
-    onWarning: (line: string) => warnings.push(line),
     work,
   };
   return restore(options as never);
@@ -206,27 +205,29 @@ function dateAhead(name: string, isChosen: (at: number) => boolean): void {
   writeFileSync(path.join(wal, name), segment);
 }
 
-t.test("a commit that a wrong clock has dated ahead ends the copy, but never silently", async (t) => {
-  for (const n of [-2, -3, -4]) {
-    await server.sql(`insert into story values (${n})`);
-  }
-  const moment = await now();
-  await server.sql("insert into story values (-5)");
-  const listed = await closeSegment();
-  dateAhead(listed, (at) => at === 1);
-  const lowest =
-    (n: number) =>
-    async ({ query }: ReplayClient) =>
-      t.same(await query("select min(n) from public.story"), [{ min: n }]);
-  const warnings: string[] = [];
-  await restoreTo(moment, lowest(-2), { listed, warnings });
-  t.match(warnings, [/the copy ends early.*--to-lsn \S+ --timeline 1/]);
+t.test(
+  "a commit that a wrong clock has dated ahead fails the restore, which names a position instead",
+  async (t) => {
+    for (const n of [-2, -3, -4]) {
+      await server.sql(`insert into story values (${n})`);
+    }
+    const moment = await now();
+    await server.sql("insert into story values (-5)");
+    const listed = await closeSegment();
+    dateAhead(listed, (at) => at === 1);
+    const lowest =
+      (n: number) =>
+      async ({ query }: ReplayClient) =>
+        t.same(await query("select min(n) from public.story"), [{ min: n }]);
+    const refusal = await restoreTo(moment, lowest(-4), { listed }).catch(messageOf);
+    t.match(refusal, /clock was set back.*--to-lsn \S+ --timeline 1/);
 
-  const lsn = /--to-lsn (\S+)/.exec(warnings.join())?.[1] ?? "";
-  const restore: typeof restoreData = ({ source, ...options }) =>
-    restoreData({
-      ...options,
-      source: { ...source, plan: { ...source.plan, target: { kind: "lsn", lsn } } },
-    });
-  await restoreTo(moment, lowest(-4), { listed, restore });
-});
+    const lsn = /--to-lsn (\S+)/.exec(refusal)?.[1] ?? "";
+    const restore: typeof restoreData = ({ source, ...options }) =>
+      restoreData({
+        ...options,
+        source: { ...source, plan: { ...source.plan, target: { kind: "lsn", lsn } } },
+      });
+    await restoreTo(moment, lowest(-4), { listed, restore });
+  },
+);

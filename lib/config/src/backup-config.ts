@@ -56,6 +56,8 @@ const s3Schema = z.strictObject({
   /** Files with one line each; without them the identity of the pod or the machine is used. */
   keyFile: pathSchema.optional(),
   keySecretFile: pathSchema.optional(),
+  /** The id, alias or ARN of the KMS key that each write asks the bucket to encrypt with. */
+  kmsKeyId: z.string().min(1).optional(),
   port: bucketFields.port,
   caFile: bucketFields.caFile,
   verifyTls: bucketFields.verifyTls,
@@ -187,7 +189,10 @@ export const backupConfigSchema = sectionSchema
     },
   );
 
-export type BackupConfig = z.infer<typeof backupConfigSchema>;
+export type BackupConfig = z.infer<typeof backupConfigSchema> & {
+  /** A restore reads a versioned bucket as it was then. No node's file can set it, because a node must see the present. */
+  readonly asOf?: Date;
+};
 export type BackupConfigInput = z.input<typeof backupConfigSchema>;
 export type Repository = z.infer<typeof repositorySchema>;
 export type Bucket = Exclude<Repository, { type: "posix" }>;

@@ -110,6 +110,14 @@ export const pendingRestoreSchema = z.looseObject({
 });
 export type PendingRestore = z.infer<typeof pendingRestoreSchema>;
 
+/** The durability policy that a restored cluster's original had, and the number of nodes that it had it with. */
+export const inheritedPolicySchema = z.looseObject({
+  name: z.string(),
+  options: z.record(z.string(), z.json()),
+  nodes: z.int(),
+});
+export type InheritedPolicy = z.infer<typeof inheritedPolicySchema>;
+
 export const clusterRecordSchema = z.looseObject({
   version: z.int().min(0),
   settings: settingsSchema,
@@ -128,6 +136,8 @@ export const clusterRecordSchema = z.looseObject({
   /** Only at home. Settings that can't be read must not cost the rest of the record. */
   growth: recordedGrowthSchema.optional().catch(undefined),
   restore: pendingRestoreSchema.optional(),
+  /** Until a restored cluster has left the policy majority, by itself or on an operator's command. */
+  inheritedPolicy: inheritedPolicySchema.optional(),
   /** After a takeover from a primary, its databases stay closed until the cohort has so many nodes. */
   opensWith: z.int().min(2).optional(),
   sleep: sleepSettingsSchema.optional(),
@@ -142,6 +152,8 @@ export const clusterRecordSchema = z.looseObject({
   /** Newest first. A list that can't be read must not cost the rest of the record. */
   jobs: z.array(jobSchema).catch([]).optional(),
   backup: recordedBackupSchema.optional(),
+  /** Names the repository whose key "quorate secret backup" has last printed. */
+  savedBackupKey: z.string().optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */

@@ -69,6 +69,8 @@ export const welcomeSchema = z.object({
   shared: sharedSchema,
   node: recordedNodeSchema,
   record: clusterRecordSchema,
+  /** Only in the answer to a dry run: the version of the leader's PostgreSQL. */
+  postgres: z.string().optional(),
   /** The machine is the first one of a new shard. These are the keys of the other machines' tokens. */
   founds: z.array(z.string()).optional(),
   /** That shard's data comes from a backup. */

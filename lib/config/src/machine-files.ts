@@ -97,6 +97,8 @@ export const sharedSchema = z.object({
   locale: localeSchema.optional(),
   app: z.object({ user: sqlNameSchema, database: sqlNameSchema }),
   secrets: z.record(z.string(), z.string()).transform((secrets): Secrets => secrets),
+  /** A user adds this moment to that output, to restore from a versioned bucket as it was then. */
+  asOf: z.string().optional(),
   /** Sections of sidecar.json. */
   backup: section.optional(),
   pooler: section.optional(),

@@ -89,6 +89,8 @@ t.test("a place leads to the same path as in 0.2, with a warning if that isn't w
     }
   }
   t.hasStrict(repositoryOf("s3://b/p/?region=eu-west-1"), { path: "/p", region: "eu-west-1" });
+  const kmsKeyId = "arn:aws:kms:eu-west-1:123456789012:alias/backups";
+  t.hasStrict(repositoryOf(`s3://b/p?region=eu-west-1&kms-key=${kmsKeyId}`), { kmsKeyId });
 });
 
 t.test("a file's name may end with .JSON", async (t) => {

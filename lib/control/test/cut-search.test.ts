@@ -243,8 +243,11 @@ test("the shards of a moment", async (t) => {
     [released, pointAt(60, two)],
     [pointAt(0, two)],
   ]) {
-    t.equal(await shardsAt(30, ...points), "s1,s2 point 0");
-    t.match(said.splice(0), [/Commits after .* are not in it/]);
+    await t.rejects(shardsAt(30, ...points), {
+      code: "nothing_to_restore",
+      message: `Use --to-name ${points[0]?.name} for ${timeAt(0)}`,
+    });
+    t.equal(await shardsAt(0, ...points), "s1,s2 point 0", "the moment of the point itself");
   }
   const on = (timeline: number) => ({
     segments: { s1: segment, s2: segmentName(timeline, 5n, defaultSegmentBytes) },
@@ -252,8 +255,10 @@ test("the shards of a moment", async (t) => {
   const across = (timeline: number) =>
     shardsAt(30, { ...pointAt(0, two), ...on(2) }, { ...pointAt(60, two), ...on(timeline) });
   t.equal(await across(3), "s1,s2 between 30", "a failover");
-  t.equal(await across(500_001), "s1,s2 point 0");
-  t.match(said.splice(0), [/^A recovery or a promotion of s2 lies between/]);
+  await t.rejects(
+    across(500_001),
+    /a recovery or a promotion of s2 lies between.*--to-name .*, or --to-name/,
+  );
   await t.rejects(shardsAt(-30, pointAt(0, two)), { code: "wrong_shard", message: /is as old as/ });
 
   const from = listing(pointAt(0, two), pointAt(30.5, two), pointAt(60, two), pointAt(90, two));

@@ -54,16 +54,11 @@ test("a restore of all shards takes the newest point that every archive reaches"
 });
 
 test("an LSN needs a shard, and a moment in the future is called so", async (t) => {
-  const said: string[] = [];
-  reportByDefault(linesTo({ log: () => undefined, error: (line) => said.push(line) }));
   await t.rejects(choosePoint(shards(0), { kind: "lsn", lsn: "0/D0C0E50" }), {
     code: "wrong_shard",
     message: /^--to-lsn needs --shard/,
   });
-  const warningAt = async (time: string) => {
-    t.equal((await choosePoint(shards(0), { kind: "time", time })).name, "in-9");
-    return said.splice(0).join();
-  };
-  t.match(await warningAt("2200-01-01T00:00:00Z"), /2200-01-01 .* is in the future.*goes to in-9/);
-  t.match(await warningAt("2026-11-15T02:10:00Z"), /^No later restore point/);
+  const at = (time: string) => choosePoint(shards(0), { kind: "time", time });
+  await t.rejects(at("2200-01-01T00:00:00Z"), /2200-01-01 .* is in the future.*--to-name in-9/);
+  await t.rejects(at("2026-11-15T02:10:00Z"), /no later restore point.*--to-name in-9/);
 });

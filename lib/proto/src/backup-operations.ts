@@ -37,6 +37,8 @@ export const backupOperations = {
       obstacle: text.optional(),
     }),
   ],
+  /** An operator has got the secret "backup". Only the leader can store that, if it is new. */
+  noteSavedKey: [z.object({}), z.object({})],
   /** Like the secret "backup", for the repository so many moves ago. */
   formerBackups: [z.object({ moves: z.int().min(1) }), text],
 } as const;

@@ -164,6 +164,15 @@ function whyNotAfter(spec: ClusterSpec, before: Roster): string | undefined {
     : undefined;
 }
 
+export const lacksBackupChoice = ({ backup, noBackup }: ClusterSpec): boolean =>
+  backup === undefined && noBackup !== true;
+
+/** A cluster that already runs without that choice must stay changeable, so it only gets a warning. */
+const whyNotWithoutBackups = (spec: ClusterSpec, before: Roster | undefined): string | undefined =>
+  lacksBackupChoice(spec) && (before === undefined || before.spec.backup !== undefined)
+    ? "backup: say where backups go. To do without them, set noBackup: true"
+    : undefined;
+
 function whyNotRegions(
   spec: ClusterSpec,
   zones: readonly string[],
@@ -212,6 +221,7 @@ export function whyRefused(
     whyNotLogins(spec) ??
     whyNotVariables(spec) ??
     (before && whyNotAfter(spec, before)) ??
-    (before?.isOpen ? undefined : whyNotRestore(spec))
+    (before?.isOpen ? undefined : whyNotRestore(spec)) ??
+    whyNotWithoutBackups(spec, before)
   );
 }

@@ -6,6 +6,7 @@ import { alarmsOn, isLeaderUnknown, localHint } from "@quorate/control/status/ad
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { refusesWrites } from "@quorate/proto/disk-report.ts";
 import { shardCountOf } from "../roster.ts";
+import { lacksBackupChoice } from "./accept.ts";
 import { type Facts, factsOf, isWell, lateLeaderText } from "./facts.ts";
 import { spareNodes } from "./pods.ts";
 import { asIfAwake } from "./sleep.ts";
@@ -144,6 +145,7 @@ function warningsOf({ facts, pictures, autoscaler }: Seen, now: string): string[
       ? `The claims of ${deleted.join(", ")} are deleted, so their data goes with their pods. Stop no pod until they are replaced.`
       : "",
     autoscalerWarning(autoscaler, now),
+    lacksBackupChoice(spec) ? "There are no backups: add spec.backup, or set spec.noBackup to true." : "",
   ].filter((text) => text !== "");
 }
 

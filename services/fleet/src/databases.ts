@@ -160,7 +160,10 @@ export function branch(original: string, name: string | undefined, options: Crea
     momentOf(options.at, Date.now());
   }
   return endingWithDoubts(() =>
-    create(name ?? `${original}-branch`, { nodes: 1, ...options, template: original }, true),
+    create(name ?? `${original}-branch`, options, true, async (register) => {
+      const nodes = options.nodes ?? (await register.ready(original)).recipe.nodes;
+      return recipeOf(register, { ...options, nodes, template: original });
+    }),
   );
 }
 

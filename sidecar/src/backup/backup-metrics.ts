@@ -8,7 +8,11 @@ import { Gauge, type Registry } from "prom-client";
 const seconds = (at: string | null | undefined): number =>
   at === null || at === undefined || isInFuture(Date.parse(at), Date.now()) ? 0 : Date.parse(at) / 1000;
 
-export function registerBackupMetrics(registry: Registry, report: () => BackupReport): void {
+export function registerBackupMetrics(
+  registry: Registry,
+  report: () => BackupReport,
+  isKeyUnsaved: () => boolean = () => false,
+): void {
   const registers = [registry];
   const values: readonly (readonly [string, string, (report: BackupReport) => number])[] = [
     ["quorate_backups", "Sound backups in the repository", (r) => r.repository?.count ?? 0],
@@ -114,6 +118,10 @@ export function registerBackupMetrics(registry: Registry, report: () => BackupRe
       alarms.reset();
       for (const { code } of now.alarms) {
         alarms.set({ code }, 1);
+      }
+      // It isn't in the report, because an alarm there tells other nodes that the repository doesn't work.
+      if (isKeyUnsaved()) {
+        alarms.set({ code: "key_unsaved" }, 1);
       }
     },
   });

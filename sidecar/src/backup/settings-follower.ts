@@ -3,6 +3,7 @@
  * so the sidecar restarts itself for new ones. Its Postgres continues.
  */
 import { randomBytes, randomUUID } from "node:crypto";
+import path from "node:path";
 import { installedRelease, messageOf, runningRelease } from "@quorate/common";
 import { readBackupCopy } from "@quorate/config/cluster-backup.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -24,11 +25,13 @@ export type SettingsFollowerOptions = {
   readonly backup: NodeBackups | undefined;
   readonly status: () => NodeStatus;
   readonly restart: () => void;
+  /** A fleet derives the keys of its clusters from a secret that is outside of them. */
+  readonly isOfFleet?: boolean;
 };
 
 type Handlers = Pick<
   OperationHandlers,
-  "backupSettings" | "checkBackups" | "putBackups" | "usedBackups" | "formerBackups"
+  "backupSettings" | "checkBackups" | "putBackups" | "usedBackups" | "formerBackups" | "noteSavedKey"
 >;
 
 const staggerMs = 2_000;
@@ -44,6 +47,9 @@ export function restartDelayMs(self: string, leads: boolean, cohort: readonly st
   );
 }
 
+const unsavedKey =
+  'THE KEY OF THE BACKUPS HAS NOT BEEN SAVED, and no backup can be read without it. Store the output of "quorate secret backup" outside the cluster.';
+
 export class SettingsFollower {
   readonly #options: SettingsFollowerOptions;
   readonly #used: { readonly revision?: string; readonly repositoryId?: string | undefined };
@@ -55,6 +61,26 @@ export class SettingsFollower {
     this.#used = readBackupCopy(options.config.dir) ?? {};
   }
 
+  /** A move and a major upgrade each lead to backups that the file from before doesn't open. */
+  get #repositoryName(): string {
+    const { backup, cluster } = this.#options.config;
+    return `${backup?.stanza ?? cluster}/${this.#used.repositoryId ?? ""}`;
+  }
+
+  /** Home's secret is for all shards. A repository in a local cluster's directory would be lost together with its key. */
+  get isKeyUnsaved(): boolean {
+    const { config, recordStore, isOfFleet = false } = this.#options;
+    const { backup, cluster, dir } = config;
+    const { savedBackupKey, topology } = recordStore.record;
+    return (
+      typeof backup?.cipherKeyFile === "string" &&
+      backup.repository.path !== path.resolve(dir, "../../backup") &&
+      !isOfFleet &&
+      (topology?.shards[0]?.name ?? cluster) === cluster &&
+      savedBackupKey !== this.#repositoryName
+    );
+  }
+
   /** `quorate status` shows these. */
   get warnings(): string[] {
     const { recordStore, backup, status } = this.#options;
@@ -62,11 +88,13 @@ export class SettingsFollower {
     const report = backup?.report();
     const isEmpty =
       repositoryId === this.#used.repositoryId && report?.repository?.count === 0 && !report.former;
-    return movedAt !== undefined && isEmpty && status().state === "leader"
-      ? [
-          `the new repository has no backup yet, so commits since ${movedAt} can't be restored. For earlier ones, use "quorate secret backup --former"`,
-        ]
-      : [];
+    const lines = [
+      movedAt !== undefined &&
+        isEmpty &&
+        `the new repository has no backup yet, so commits since ${movedAt} can't be restored. For earlier ones, use "quorate secret backup --former"`,
+      this.isKeyUnsaved && unsavedKey,
+    ];
+    return status().state === "leader" ? lines.filter((line) => line !== false) : [];
   }
 
   /** Returns false if the sidecar can't restart yet. */
@@ -146,6 +174,13 @@ export class SettingsFollower {
         needsRestart: !status().operatorStopped && backup?.report().archives === false,
         obstacle: this.#obstacle,
       }),
+      noteSavedKey: async () => {
+        if (this.isKeyUnsaved) {
+          const savedBackupKey = this.#repositoryName;
+          await recordStore.change((stored) => ({ ...stored, record: { ...stored.record, savedBackupKey } }));
+        }
+        return {};
+      },
       formerBackups: async ({ moves }) => {
         const { former } = clusterBackups(config, recordStore.record.backup);
         const found = former[moves - 1];

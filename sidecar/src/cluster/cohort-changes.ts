@@ -4,13 +4,16 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import { hostPort, type Logger, messageOf } from "@quorate/common";
-import type { RecordedNode } from "@quorate/config/cluster-record.ts";
+import type { InheritedPolicy, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
 import {
+  type CohortGoal,
   type CohortNode,
+  compilePolicy,
   goalOfRepair,
   memberOf,
   nextCohortStep,
+  nodeId,
   type Policy,
   parseRuleset,
   type Ruleset,
@@ -87,11 +90,37 @@ export function pendingMembers(nodes: readonly RecordedNode[], ruleset: Ruleset)
     .filter(({ id, properties }) => !isDeepStrictEqual({ ...memberOf(ruleset, id)?.properties }, properties));
 }
 
+/**
+ * The policy of a restored cluster's original, once there are as many nodes again. It must let the present leader lead,
+ * because otherwise the node couldn't join without an operator. It is pure.
+ */
+export function inheritedGoal(
+  inherited: InheritedPolicy | undefined,
+  { policy: present, nodes }: Pick<CohortGoal, "policy" | "nodes">,
+  leader: string,
+  policies: readonly Policy[],
+): Pick<CohortGoal, "policy" | "options"> | undefined {
+  const policy = policies.find(({ name }) => name === inherited?.name);
+  if (
+    inherited === undefined ||
+    policy === undefined ||
+    present.name !== "majority" ||
+    nodes.length < inherited.nodes
+  ) {
+    return undefined;
+  }
+  const { options } = inherited;
+  const compiled = compilePolicy({ policy, nodes, options, version: 1 });
+  return compiled.ok && compiled.ruleset.leaders.has(nodeId(leader)) ? { policy, options } : undefined;
+}
+
 /** Takes one step towards a cohort that includes this node. Returns why the node isn't a member yet. */
 export async function admitToCohort(
   session: CohortSession,
   node: CohortNode,
   policies: readonly Policy[],
+  leader: string,
+  inherited: InheritedPolicy | undefined,
 ): Promise<string> {
   const observation = session.observation();
   const status = session.status(node.id);
@@ -108,7 +137,8 @@ export async function admitToCohort(
     return `the leader doesn't know the policy ${ruleset?.name}`;
   }
   const nodes = [...present.nodes.filter(({ id }) => id !== node.id), node];
-  const step = nextCohortStep({ ...present, nodes }, observation);
+  const goal = { ...present, nodes };
+  const step = nextCohortStep({ ...goal, ...inheritedGoal(inherited, goal, leader, policies) }, observation);
   if (!isAction(step)) {
     return step.reason;
   }

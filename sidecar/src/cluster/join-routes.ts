@@ -7,6 +7,7 @@ import {
   messageOf,
   QuorateError,
 } from "@quorate/common";
+import { localQuery } from "@quorate/common/postgres/local-sql.ts";
 import {
   greetingSchema,
   handleOf,
@@ -17,6 +18,7 @@ import {
   proofOf,
 } from "@quorate/config/joining.ts";
 import { authorityOf, sharedOf } from "@quorate/config/machine-files.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import { ZodError } from "zod";
@@ -45,6 +47,13 @@ class Elsewhere extends Error {
   }
 }
 
+/** With this, a machine finds out whether its own minor release is too old for the data. */
+async function versionOf({ dir, ports }: SidecarConfig): Promise<{ postgres: string }> {
+  const server = { socketDirectory: nodePaths(dir).run, port: ports.postgres };
+  const [row] = await localQuery(server, "show server_version");
+  return { postgres: String(row?.["server_version"]) };
+}
+
 /** Answers the first machine of a new shard. */
 async function welcomeFounder(
   { config, recordStore, logger }: JoinOptions,
@@ -62,7 +71,12 @@ async function welcomeFounder(
   const shared = sharedOf(config);
   if (request.dryRun) {
     const { node, record, shared: own } = founderWelcome(founding, shared, Date.now());
-    return { shared: { ...own, secrets: {} }, node, record: { ...record, settings: {} } };
+    return {
+      shared: { ...own, secrets: {} },
+      node,
+      record: { ...record, settings: {} },
+      ...(await versionOf(config)),
+    };
   }
   await recordStore.change((now) => {
     founding = admitFounderTo(now);
@@ -126,7 +140,7 @@ export function joinRoutes(options: JoinOptions): Record<string, HttpRoute> {
         : await recordStore.change(admitTo);
       const node = record.nodes.find(({ machine }) => machine === machineOf(request.claim));
       if (request.dryRun) {
-        return { shared: { ...shared, secrets: {} }, node, record };
+        return { shared: { ...shared, secrets: {} }, node, record, ...(await versionOf(config)) };
       }
       logger.info({ joined: node?.id, address: request.host }, "a machine has joined");
       return { shared, node, record };

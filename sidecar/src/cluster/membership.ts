@@ -381,7 +381,17 @@ export class Membership implements Part {
     for (const each of ruleset === undefined
       ? []
       : pendingMembers((await recordStore.refresh()).nodes, ruleset)) {
-      reasons.push(`${each.id} is joining: ${await admitToCohort(this.#openSession(), each, this.policies)}`);
+      const { inheritedPolicy } = recordStore.record;
+      const why = await admitToCohort(this.#openSession(), each, this.policies, status.node, inheritedPolicy);
+      reasons.push(`${each.id} is joining: ${why}`);
+    }
+    // Otherwise a later join would undo an operator's return to the policy majority.
+    const policy = ruleset?.intent?.policy ?? ruleset?.name ?? "majority";
+    if (recordStore.record.inheritedPolicy !== undefined && policy !== "majority" && reasons.length === 0) {
+      await recordStore.change((stored) => ({
+        ...stored,
+        record: { ...stored.record, inheritedPolicy: undefined },
+      }));
     }
     this.#joining = reasons;
     if (reasons.length === 0) {

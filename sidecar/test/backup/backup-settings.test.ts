@@ -5,11 +5,13 @@ import path from "node:path";
 import { type BackupReport, backupPicture } from "@quorate/backup/backup-report.ts";
 import { writeCheckedJson } from "@quorate/common";
 import { type BackupAccess, loadNodeConfig } from "@quorate/config/cluster-backup.ts";
-import { emptyRecord, type RecordedBackup } from "@quorate/config/cluster-record.ts";
+import { type ClusterRecord, emptyRecord, type RecordedBackup } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { openWith } from "@quorate/config/sealing.ts";
 import type { NodeStatus } from "@quorate/proto";
+import { Registry } from "prom-client";
 import t, { type Test } from "tap";
+import { registerBackupMetrics } from "../../src/backup/backup-metrics.ts";
 import {
   clusterBackups,
   openSecrets,
@@ -20,7 +22,7 @@ import {
 import { whyNotUsable } from "../../src/backup/repository-check.ts";
 import { asSeenFrom } from "../../src/backup/seen-nodes.ts";
 import { refreshCopy } from "../../src/backup/settings-copy.ts";
-import { restartDelayMs } from "../../src/backup/settings-follower.ts";
+import { restartDelayMs, SettingsFollower } from "../../src/backup/settings-follower.ts";
 
 const ownSection = {
   pgbackrest: "/bin/sh",
@@ -208,4 +210,40 @@ t.test("sidecars restart one after the other, the leader last", async (t) => {
     t.same([delays.size, delays.get(Math.max(...delays.keys()))], [3, leader]);
   }
   t.equal(restartDelayMs("n1", true, ["n1"]), 0);
+});
+
+t.test("a key that nobody has saved is a warning and an alarm, again after each move", async (t) => {
+  const { dir, config, start } = nodeIn(t);
+  const recordStore = {
+    record: emptyRecord,
+    async change(edit: (stored: { record: ClusterRecord }) => { record: ClusterRecord }) {
+      this.record = edit(this).record;
+    },
+  };
+  const follower = (more: object = {}) =>
+    new SettingsFollower({ config, recordStore, status: () => ({ state: "leader" }), ...more } as never);
+  const registry = new Registry();
+  const report = { alarms: [], lastRun: null, restoreTest: null, verify: null } as unknown as BackupReport;
+  registerBackupMetrics(
+    registry,
+    () => report,
+    () => follower().isKeyUnsaved,
+  );
+  const alarm = /^quorate_backup_alarm\{code="key_unsaved"\} 1$/m;
+
+  t.match(follower().warnings, [/KEY OF THE BACKUPS.*"quorate secret backup"/]);
+  t.match(await registry.metrics(), alarm);
+  t.notOk(follower({ isOfFleet: true }).isKeyUnsaved);
+  const repository = { type: "posix", path: path.resolve(dir, "../../backup") };
+  t.notOk(
+    follower({ config: { ...config, backup: { ...config.backup, repository } } }).isKeyUnsaved,
+    "local",
+  );
+
+  await follower().handlers.noteSavedKey({}, AbortSignal.abort());
+  t.same(follower().warnings, []);
+  t.notMatch(await registry.metrics(), alarm);
+
+  await start(withSettings(config, undefined, accessTo("/new"), at("1")));
+  t.ok(follower().isKeyUnsaved);
 });

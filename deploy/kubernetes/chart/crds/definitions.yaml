@@ -200,6 +200,9 @@ spec:
                   x-kubernetes-validations:
                     - rule: has(self.url) != has(self.claim)
                       message: name either url or claim
+                noBackup:
+                  description: A cluster without backup must set this to true.
+                  type: boolean
                 postgres:
                   default: {}
                   type: object

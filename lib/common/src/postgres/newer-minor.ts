@@ -29,6 +29,9 @@ export function whyNotOpened(writer: string, opener: string): string | undefined
     : undefined;
 }
 
+export const getNewerMinor =
+  "Give Quorate that minor release on this machine first (docs/install.md#a-new-minor)";
+
 const pgAttribute = 1249;
 
 /** VACUUM FULL gives a catalog another file. The map has a header, and then pairs of an id and its file. */

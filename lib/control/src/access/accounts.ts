@@ -10,7 +10,7 @@ import { manage, type RequestOf } from "@quorate/proto/management.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
-import { anyNode, grpcAddress, leaderNode } from "../deployment/observe.ts";
+import { anyNode, askLeader, grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { formatAddress } from "../deployment/places.ts";
 import { everyShard, listedShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
@@ -166,6 +166,13 @@ export async function readSecret(
   }
   const { secretOfShard, secretOfShards } = await import("../shards/secret.ts");
   const value = await (isForAllShards ? secretOfShards : secretOfShard)(cluster, former);
+  if (former === undefined) {
+    // Any node can tell that there is nothing to note, so a suspended cluster sleeps on. Without a leader, the key is
+    // printed all the same, because it is needed most then.
+    await manage(grpcAddress(await anyNode(cluster)), "noteSavedKey", {})
+      .catch(() => askLeader(cluster, "noteSavedKey", {}))
+      .catch(() => undefined);
+  }
   return { name, value };
 }
 

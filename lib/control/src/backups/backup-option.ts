@@ -1,7 +1,7 @@
 /** `--backup`: a bucket, a directory that all machines share, or a file with the whole section. */
 import { readFileSync } from "node:fs";
 import path from "node:path";
-import { messageOf } from "@quorate/common";
+import { messageOf, readJsonFile } from "@quorate/common";
 import { backupConfigSchema } from "@quorate/config/backup-config.ts";
 import { portableBackup, type Secrets, type Shared, secretFiles } from "@quorate/config/machine-files.ts";
 import { bad } from "../error-codes.ts";
@@ -69,12 +69,7 @@ function inFile(file: string, directory: string | undefined): BackupPart {
       ...(hasOwnKey(section) && { cipherKeyFile: null }),
     }),
   );
-  // A default in place of a retention that the file doesn't name would hide the one that a restored cluster inherits.
-  const { retention: _, ...others } = backup ?? {};
-  return {
-    backup: { ...(section.retention ? backup : others), ...(hasOwnKey(section) && encrypted) },
-    secrets,
-  };
+  return { backup: { ...backup, ...(hasOwnKey(section) && encrypted) }, secrets };
 }
 
 /** `directory`: the repository if a file names none. */
@@ -94,6 +89,19 @@ export function backupOption(text: string, env: NodeJS.ProcessEnv, directory?: s
     );
   }
   return { backup: { repository: { type: "posix", path: path.resolve(text) }, ...encrypted }, secrets: {} };
+}
+
+/** For a restored cluster. A default in place of a field that the file doesn't name would hide the inherited value. */
+export function backupOptionOfCopy(text: string, env: NodeJS.ProcessEnv): BackupPart {
+  const { backup = {}, secrets } = backupOption(text, env);
+  const named = isSectionFile(text) ? Object.keys(readJsonFile<object>(text)) : [];
+  const fields = ["repository", "cipherKeyFile", ...named].filter(
+    (name) => name in backup || name === "second",
+  );
+  return {
+    backup: Object.fromEntries(fields.map((name) => [name, name in backup ? backup[name] : null])),
+    secrets,
+  };
 }
 
 /** `--second`: a bucket, a directory, or "none". Null: none. */

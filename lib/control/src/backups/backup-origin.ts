@@ -2,13 +2,26 @@
 import { chmodSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { parseMoment } from "@quorate/common";
 import { absoluteBackupConfig, backupConfigSchema } from "@quorate/config/backup-config.ts";
 import type { Shared } from "@quorate/config/machine-files.ts";
 import { writeSecrets } from "@quorate/config/machine-files.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { bad } from "../error-codes.ts";
 import { pgbackrestProgram } from "../upgrades/installation.ts";
 import { type BackupSource, withRepository } from "./backup-source.ts";
 import { chosenIn } from "./chosen-repository.ts";
+
+function asOfIn({ asOf }: Shared): { readonly asOf?: Date } {
+  if (asOf === undefined) {
+    return {};
+  }
+  const micros = parseMoment(asOf);
+  if (micros === undefined) {
+    throw bad(`--from-backup: "asOf" in the file is not a valid time: write it like 2026-11-21 13:05:31`);
+  }
+  return { asOf: new Date(Number(micros / 1_000n)) };
+}
 
 /** `config`: of the node that is made. The secrets are in a temporary directory while `work` runs. */
 export async function withOrigin<T>(
@@ -24,7 +37,10 @@ export async function withOrigin<T>(
     const backup = absoluteBackupConfig(chosenIn(section, origin.cluster), (file) =>
       path.resolve(scratch, file),
     );
-    return await withRepository({ ...config, cluster: origin.cluster, backup }, work);
+    return await withRepository(
+      { ...config, cluster: origin.cluster, backup: { ...backup, ...asOfIn(origin) } },
+      work,
+    );
   } finally {
     rmSync(scratch, { recursive: true, force: true });
   }

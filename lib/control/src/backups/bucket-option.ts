@@ -39,6 +39,7 @@ function inS3({ hostname: bucket, pathname, searchParams }: URL, { env }: Bucket
   if (!/^[\w.-]+$/.test(region)) {
     throw bad(`"${region}" is not a valid region: write it like eu-west-1`);
   }
+  const kmsKeyId = searchParams.get("kms-key");
   const own = s3Endpoint(env)?.url;
   const fips = isOn(env, "AWS_USE_FIPS_ENDPOINT") ? "-fips" : "";
   const dualStack = isOn(env, "AWS_USE_DUALSTACK_ENDPOINT") ? ".dualstack" : "";
@@ -55,6 +56,7 @@ function inS3({ hostname: bucket, pathname, searchParams }: URL, { env }: Bucket
       own?.hostname ??
       `s3${fips}${dualStack}.${region}.amazonaws.com${region.startsWith("cn-") ? ".cn" : ""}`,
     region,
+    ...(kmsKeyId && { kmsKeyId }),
     // The storage's certificate has a wildcard, which matches no dot.
     ...((own !== undefined || bucket.includes(".")) && { uriStyle: "path" }),
     ...(own && at(own)),
@@ -120,10 +122,10 @@ export function bucketOption(url: URL, input: BucketInput): BucketPart {
   if (
     url.username !== "" ||
     url.port !== "" ||
-    [...url.searchParams.keys()].some((name) => !isS3 || name !== "region")
+    [...url.searchParams.keys()].some((name) => !isS3 || !["region", "kms-key"].includes(name))
   ) {
     throw bad(
-      `write the place as ${bucketForms}. Only S3 takes ?region=…; keys and endpoints come from variables`,
+      `write the place as ${bucketForms}. Only S3 takes ?region=… and &kms-key=…; keys and endpoints come from variables`,
     );
   }
   const { repository, secrets } = (isS3 ? inS3 : url.protocol === "gs:" ? inGcs : inAzure)(url, input);

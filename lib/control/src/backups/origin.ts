@@ -1,4 +1,5 @@
 /** Where the first node of a new cluster gets its data. Without an origin its sidecar runs initdb. */
+import type { InheritedPolicy } from "@quorate/config/cluster-record.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { copyLeader, forgetPasswords } from "./live-copy.ts";
@@ -18,6 +19,8 @@ export type Filled = {
   readonly settings: Settings;
   /** The new cluster's sidecars and gateways must serve sharded databases. */
   readonly isOnlyShard: boolean;
+  /** Undefined: the original had the default. */
+  readonly inheritedPolicy?: InheritedPolicy | undefined;
 };
 
 /** The original of a branch lives on, so none of its passwords opens the copy. */

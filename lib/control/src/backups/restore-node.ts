@@ -2,6 +2,7 @@
 
 import { randomInt } from "node:crypto";
 import { mkdirSync, renameSync } from "node:fs";
+import { readFile } from "node:fs/promises";
 import path from "node:path";
 import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
@@ -12,16 +13,26 @@ import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
 import { messageOf, run, syncDirectory } from "@quorate/common";
-import { clusterRecordSchema, emptyRecord, recordTable } from "@quorate/config/cluster-record.ts";
+import { getNewerMinor, whyNotOpenedAt } from "@quorate/common/postgres/newer-minor.ts";
+import {
+  clusterRecordSchema,
+  emptyRecord,
+  type InheritedPolicy,
+  inheritedPolicySchema,
+  recordTable,
+} from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { ShardCut } from "@quorate/config/restore-points.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { parseRuleset } from "@quorate/consensus";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import { warnOfLostLogins } from "../access/copied-logins.ts";
 import { dropFormerSql } from "../access/former-roles.ts";
+import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
+import { versionOfPrograms } from "../upgrades/installation.ts";
 import { endPlainAlters } from "../workflows/copied-alters.ts";
 import type { BackupSource } from "./backup-source.ts";
 import { linkCheckedView, makeCheckedView, takeBundles } from "./copied-bundles.ts";
@@ -129,7 +140,6 @@ export async function restoreFirstNode({
     logFile: path.join(node, "log/restore.log"),
     signal: new AbortController().signal,
     room,
-    onWarning: warnOfReplay,
     onProgress: (progress) => {
       if (progress.kind !== "files" || Date.now() - shown < 1000) {
         return;
@@ -167,6 +177,14 @@ export async function restoreFirstNode({
       }
     },
   });
+  // Only now, because a newer minor may have begun to write after the backup.
+  const harm = await whyNotOpenedAt(unfinished, (await versionOfPrograms(into.postgres.binDir)) ?? "");
+  if (harm !== undefined) {
+    throw cliErrors.error(
+      "refused",
+      `this machine can't restore backup ${found.plan.backup.label}: ${harm}. ${getNewerMinor}`,
+    );
+  }
   if (endedAt === "archive") {
     warn(
       `The archive has no commit after the requested time, so all its commits were restored. Its last commit: ${lastCommit}. Later ones, if any, were never archived.`,
@@ -174,8 +192,24 @@ export async function restoreFirstNode({
   } else if (lastCommit !== "unknown") {
     say(`the last restored commit: ${lastCommit}`);
   }
+  const inheritedPolicy = await policyIn(unfinished);
   const identity = await finishFirstNode(into, owner, onlyShard ?? shard?.born);
-  return { identity, settings, isOnlyShard: onlyShard !== undefined };
+  return { identity, settings, isOnlyShard: onlyShard !== undefined, inheritedPolicy };
+}
+
+/** The extension's file has a binary header, and ends with the ruleset's text, which is ASCII. */
+async function policyIn(data: string): Promise<InheritedPolicy | undefined> {
+  const file = await readFile(path.join(data, "quorate/ruleset"), "latin1").catch(() => "");
+  const parsed = parseRuleset(file.match(/\{"[ -~]*\}/g)?.at(-1) ?? "");
+  if (!parsed.ok) {
+    return undefined;
+  }
+  const { name, options = {}, cohort, intent } = parsed.ruleset;
+  const policy =
+    intent === undefined
+      ? { name, options, nodes: cohort.length }
+      : { name: intent.policy, options: intent.options, nodes: intent.nodes.length };
+  return policy.name === "majority" ? undefined : inheritedPolicySchema.parse(policy);
 }
 
 /** In a copy that has been replayed. Returns the settings that the original had. */

@@ -4,6 +4,7 @@ import path from "node:path";
 import type { ReplayTarget } from "@quorate/backup/archive-replay.ts";
 import { waitForArchiver } from "@quorate/backup/archiver-wait.ts";
 import { formatBytes } from "@quorate/backup/backup-report.ts";
+import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { queueOf, shellQuote } from "@quorate/backup/pgbackrest-conf.ts";
 import type { RestoreSource } from "@quorate/backup/restore-data.ts";
 import type { RunningCluster } from "@quorate/backup/restore-plan.ts";
@@ -13,7 +14,7 @@ import { type LocalServer, localQuery } from "@quorate/common/postgres/local-sql
 import { isOfLaterEra } from "@quorate/consensus";
 import { manage } from "@quorate/proto/management.ts";
 import { findNode, type Shard } from "../deployment/deployment.ts";
-import { anyNode, grpcAddress } from "../deployment/observe.ts";
+import { anyNode, grpcAddress, takePicture } from "../deployment/observe.ts";
 import { withSocketIn } from "../deployment/superuser.ts";
 import { bad } from "../error-codes.ts";
 import { note } from "../report.ts";
@@ -172,9 +173,15 @@ export function checkEra(timeline: number | undefined, closed: string | undefine
   }
 }
 
+const notArchived = (why: string): Error =>
+  backupErrors.error(
+    "nothing_to_restore",
+    `${why}, so a copy would lack the newest commits. Repair the archiving ("quorate status" shows the cause), or restore only what is archived, with --from-backup and the output of "quorate secret backup"`,
+  );
+
 export function checkEnd(target: ReplayTarget, lastSegment: string, closed: string | undefined): void {
   if (target.kind === "latest" && endsBefore(lastSegment, closed)) {
-    mayLackCommits(`The archive ends before the cluster's last WAL (${closed}; see "quorate status")`);
+    throw notArchived(`the archive ends with ${lastSegment}, before the cluster's last WAL (${closed})`);
   }
 }
 
@@ -213,7 +220,10 @@ function archiveOn(original: Shard, leader: string): Promise<string> {
   });
 }
 
-/** If the original runs, its last WAL is archived first, so that "latest" is what it says. Returns that segment. */
+/**
+ * If the original runs, its last WAL is archived first, and this returns that segment. If its leader can't do that,
+ * "latest" can't be reached. Any other target may be in the archive already.
+ */
 export function archiveNow(
   original: Shard,
   target?: Pick<ReplayTarget, "kind">,
@@ -228,7 +238,15 @@ export function archiveNow(
       leader === undefined
         ? doubt("The cluster has no leader that could archive its last WAL")
         : archiveOn(original, leader.id),
-  ).catch((error: unknown) => doubt(`The cluster could not archive its last WAL (${messageOf(error)})`));
+  ).catch(async (error: unknown) => {
+    const problem = `could not archive its last WAL (${messageOf(error)})`;
+    if (target?.kind !== "latest") {
+      return doubt(`The cluster ${problem}`);
+    }
+    const { backup } = await takePicture(original);
+    const until = (chosenRepository() === "first" ? backup : backup?.second)?.restorable?.to;
+    throw notArchived(`the cluster ${problem}${until ? `. The archive reaches only ${until}` : ""}`);
+  });
 }
 
 export function showPlan({ plan, isAbandoned = false }: RestoreSource, request: RestoreRequest) {
@@ -257,7 +275,3 @@ export function showPlan({ plan, isAbandoned = false }: RestoreSource, request: 
     into: request.into ?? null,
   };
 }
-
-/** After --from-backup. */
-export const policyAdvice =
-  'The restored cluster has the policy majority, whatever the original had. When it has all its nodes, "quorate policy set" chooses another one.';

@@ -1,15 +1,13 @@
 /** Where each shard's restore ends. For a moment between two restore points, it reads the WAL between them. */
 import { hash } from "node:crypto";
 import { scanArchive } from "@quorate/backup/archive-scan.ts";
-import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { timelineAt } from "@quorate/backup/point-files.ts";
 import { lsnOf, lsnText } from "@quorate/backup/wal-archive.ts";
-import { formatMoment } from "@quorate/common";
 import type { ShardCut } from "@quorate/config/restore-points.ts";
 import { Drawn, findCut, Log, type LogRecord, type LogSpan, onOwnClock } from "@quorate/sharding/cut.ts";
 import type { BackupSource } from "../backups/backup-source.ts";
 import { say, warn } from "../report.ts";
-import type { Between, Goal } from "./point-choice.ts";
+import { type Between, type Goal, unreachable } from "./point-choice.ts";
 import { targetAt } from "./point-list.ts";
 
 export type Repository = Pick<BackupSource, "pgbackrest" | "stanza">;
@@ -47,13 +45,8 @@ function stretchOf(shard: string, { micros, before, after }: Between): Stretch {
   };
 }
 
-function unreachable({ micros, before, after }: Between, problem: string): Error {
-  return backupErrors.error(
-    "nothing_to_restore",
-    `the shards can't be restored to ${formatMoment(micros)}: ${problem}. ` +
-      `Use --to-name ${before.name} for ${before.at}, or --to-name ${after.name} for ${after.at}`,
-  );
-}
+const notBetween = ({ micros, before, after }: Between, problem: string): Error =>
+  unreachable(micros, problem, [before, after]);
 
 class Search {
   readonly #between: Between;
@@ -82,7 +75,7 @@ class Search {
       throw this.#lacksWal(stretches.find(({ identifier }) => identifier === cut.identifier)?.shard);
     }
     if (cut.kind === "no decision") {
-      throw unreachable(this.#between, `${cut.name} was committed without a decision, probably by hand`);
+      throw notBetween(this.#between, `${cut.name} was committed without a decision, probably by hand`);
     }
     for (const shard of shards.filter((_, at) => cut.ends[at]?.isEarly)) {
       warn(
@@ -104,13 +97,13 @@ class Search {
   }
 
   #lacksWal(shard: string | undefined): Error {
-    return unreachable(this.#between, `the archive of ${shard} lacks WAL around that moment`);
+    return notBetween(this.#between, `the archive of ${shard} lacks WAL around that moment`);
   }
 
   async #read(stretch: Stretch, take: (record: LogRecord) => void): Promise<bigint> {
     const onSegment = (done: number, total: number): void => {
       if (this.#logs.reduce((sum, { size }) => sum + size, 0) > maxRecords) {
-        throw unreachable(this.#between, "too many transactions lie between the restore points around it");
+        throw notBetween(this.#between, "too many transactions lie between the restore points around it");
       }
       if (performance.now() - this.#saidAtMs > progressMs) {
         this.#saidAtMs = performance.now();
@@ -122,7 +115,7 @@ class Search {
       reached = await scanArchive({ ...stretch, pgbackrest, stanza, onSegment }, take).catch(
         (error: unknown) => {
           throw error instanceof RangeError
-            ? unreachable(this.#between, `the WAL of ${stretch.shard} can't be read (${error.message})`)
+            ? notBetween(this.#between, `the WAL of ${stretch.shard} can't be read (${error.message})`)
             : error;
         },
       );

@@ -175,6 +175,15 @@ async function noGoal(from: ShardBackups, target: ReplayTarget, micros: bigint |
   );
 }
 
+/** `nearest`: the points that can be restored instead. */
+export function unreachable(micros: bigint, why: string, nearest: readonly Point[]): Error {
+  const options = nearest.map(({ name, at }) => `--to-name ${name} for ${at}`);
+  return backupErrors.error(
+    "nothing_to_restore",
+    `the shards can't be restored to ${formatMoment(micros)}: ${why}. Use ${options.join(", or ")}`,
+  );
+}
+
 async function goalAt(
   from: ShardBackups,
   points: readonly Point[],
@@ -192,19 +201,20 @@ async function goalAt(
       : before === earlier.at(-1)
         ? between(before, later, micros)
         : undefined;
-  if (goal === undefined) {
-    const recovered = later[0] === undefined ? [] : recoveredBetween(before, later[0]);
-    const why =
-      recovered.length > 0
-        ? `A recovery or a promotion of ${recovered.join(", ")} lies between the restore points around that moment, and the shards can't be restored to a consistent state across it`
-        : later.length > 0
-          ? "The shards can't be restored to a consistent state between their restore points around that moment"
-          : Number(micros) / 1_000 > Date.now()
-            ? `Warning: ${formatMoment(micros)} is in the future (check its date and time zone)`
-            : "No later restore point of all shards is in the backups";
-    warn(`${why}, so this goes to ${before.name}. Commits after ${before.at} are not in it.`);
+  if (goal !== undefined || Date.parse(before.at) === Number(micros / 1_000n)) {
+    return goal ?? before;
   }
-  return goal ?? before;
+  const [after] = later;
+  const recovered = after === undefined ? [] : recoveredBetween(before, after);
+  const why =
+    recovered.length > 0
+      ? `a recovery or a promotion of ${recovered.join(", ")} lies between the restore points around that moment`
+      : after !== undefined
+        ? "no consistent state can be found between the restore points around that moment"
+        : Number(micros) / 1_000 > Date.now()
+          ? "that moment is in the future, so check its date and time zone"
+          : "the backups have no later restore point of all shards";
+  throw unreachable(micros, why, after === undefined ? [before] : [before, after]);
 }
 
 async function latestGoal(from: ShardBackups, points: readonly Point[]): Promise<Goal | undefined> {
@@ -217,7 +227,7 @@ async function latestGoal(from: ShardBackups, points: readonly Point[]): Promise
   return alone ?? point;
 }
 
-/** The named point, the newest one, or the moment. If the moment can't be reached, it warns and takes the point before. */
+/** The named point, the newest one, or the moment. If the moment can't be reached, the error names the nearest points. */
 export async function choosePoint(from: ShardBackups, target: ReplayTarget): Promise<Goal> {
   if (target.kind === "lsn") {
     throw cliErrors.error(

@@ -103,8 +103,10 @@ export function tellMachines(point: Point): ShownPoint {
 export async function planRestoreOfShards(home: Shard, word: string | undefined, request: RestoreRequest) {
   checkRequest(request);
   const target = targetOf(word, request);
-  if (await needsNewPoint(home, target)) {
+  const isPast = Number(microsOf(target) ?? 0) / 1_000 <= Date.now();
+  if (isPast && (await needsNewPoint(home, target))) {
     warn("All shards have a leader, so the restore itself would make a new point first.");
+    return showPoint(backupsAt(home), { ...target, kind: "latest" });
   }
   return showPoint(backupsAt(home), target);
 }

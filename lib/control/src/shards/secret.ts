@@ -73,7 +73,7 @@ export function originOfShard({ shards, ...home }: ShardsSecret, shard: string, 
   if (known === undefined && backup === undefined) {
     throw bad(`--from-backup: the file doesn't say where the backups of ${shard} are: use a newer one`);
   }
-  return known ?? { ...home, cluster: shard, backup };
+  return { ...(known ?? { ...home, cluster: shard, backup }), ...(home.asOf && { asOf: home.asOf }) };
 }
 
 /** `config`: of any node on this machine. It needn't exist. */

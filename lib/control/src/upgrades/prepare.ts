@@ -3,6 +3,7 @@ import { existsSync, globSync, statSync } from "node:fs";
 import path from "node:path";
 import { formats, messageOf, postgresUser, readToEdit, writeAsOwnerOf } from "@quorate/common";
 import { readableProgram } from "@quorate/common/drop-root.ts";
+import { whyNotOpened } from "@quorate/common/postgres/newer-minor.ts";
 import { waysOfCluster, whyNotBeside } from "@quorate/common/upgrade-window.ts";
 import { cachedBuild, findInstalledBuild } from "@quorate/config/builds.ts";
 import { majors } from "@quorate/config/majors.ts";
@@ -18,6 +19,7 @@ import {
   packaged,
   pgbackrestProgram,
   postgresPrograms,
+  versionOfPrograms,
   withInstalledPgbackrest,
 } from "./installation.ts";
 
@@ -69,7 +71,13 @@ async function programsFor(binDir: string): Promise<string> {
     return programsOfThisArchive(binDir);
   }
   try {
-    return (await findInstalledBuild(build)) ?? (await postgresPrograms(build.major));
+    const next = (await findInstalledBuild(build)) ?? (await postgresPrograms(build.major));
+    const [has, gets] = next === binDir ? [] : await Promise.all([binDir, next].map(versionOfPrograms));
+    const harm = has && gets && whyNotOpened(has, gets);
+    if (harm) {
+      throw new Error(harm);
+    }
+    return next;
   } catch (error) {
     if (!existsSync(binDir)) {
       throw error;

@@ -37,7 +37,7 @@ export async function initAndJoin(cluster: LocalShard, net: NetLab, options: Mac
   const init = [
     ...["init", "--cluster", file.cluster],
     ...Object.entries(options.settings).flatMap(([name, value]) => ["--set", `${name}=${value}`]),
-    ...(options.backup ? ["--backup", paths.repository(dir)] : []),
+    ...(options.backup ? ["--backup", paths.repository(dir)] : ["--no-backup"]),
   ];
   // The commands save a context.
   const env = { ...process.env, XDG_CONFIG_HOME: path.join(dir, "config") };

@@ -167,7 +167,13 @@ export class NewMachines {
   }
 
   start(machine: number, words: readonly string[], variables: NodeJS.ProcessEnv = {}): Service {
-    const env = { ...process.env, XDG_CONFIG_HOME: path.join(this.root, `config${machine}`), ...variables };
+    const env = {
+      ...process.env,
+      XDG_CONFIG_HOME: path.join(this.root, `config${machine}`),
+      // The option --backup takes precedence.
+      QUORATE_BACKUP: "none",
+      ...variables,
+    };
     const service = new Service([process.execPath, quorateBin, ...words, "--dir", this.file(machine)], env);
     this.#commands.push({ machine, service });
     return service;

@@ -16,7 +16,7 @@ import { backupOfCopy, type InheritedBackup } from "../../backups/backup-section
 import type { BackupSource } from "../../backups/backup-source.ts";
 import { onlyFromArchive } from "../../backups/newest-commits.ts";
 import { fillFirstNode, type Origin } from "../../backups/origin.ts";
-import { policyAdvice, type RestoreRequest, showPlan, targetOf } from "../../backups/restore.ts";
+import { type RestoreRequest, showPlan, targetOf } from "../../backups/restore.ts";
 import type { LocalShard } from "../../deployment/deployment.ts";
 import { bad } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
@@ -129,7 +129,7 @@ export async function restoreShards(home: LocalShard, word: string | undefined, 
 }
 
 /** pgBackRest wants to know a node, even to read a repository. */
-function anyNodeConfig(): SidecarConfig {
+export function anyNodeConfig(): SidecarConfig {
   const scratch = mkdtempSync(path.join(tmpdir(), "quorate-"));
   try {
     const plan = planCluster({ cluster: "any", binDir: "/", nodes: 1 });
@@ -162,7 +162,9 @@ export async function restoreShardsFrom(
     throw new QuorateError(error.code, `${message}. ${advice}`, { details: error.details });
   });
   if (request.into !== undefined && request.dryRun !== true) {
-    say(policyAdvice);
+    say(
+      'The copy has the policy majority, whatever the original had. "quorate policy set" chooses another one.',
+    );
     onlyFromArchive(targetOf(word, request), { isReady: true });
   }
   return restored;

@@ -18,7 +18,7 @@ import {
   withoutRetryAdvice,
   writeCheckedJson,
 } from "@quorate/common";
-import { secondOf } from "@quorate/config/backup-config.ts";
+import { type BackupConfig, secondOf } from "@quorate/config/backup-config.ts";
 import {
   type ClusterRecord,
   emptyRecord,
@@ -131,11 +131,12 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   const place = { host: machine.address, ports: portsFrom(machine.port), machine: machineOf(newSecret()) };
   const node = recordedNodeSchema.parse({ id, zone, region, ...place });
   const secrets = { ...(await newSecrets(cluster)), ...shared.secrets };
-  const retention = origin?.backup?.["retention"];
+  const { retention, schedule, archive } = (origin?.backup ?? {}) as Partial<BackupConfig>;
+  const inherited = { retention, schedule, archive: archive && { timeoutSeconds: archive.timeoutSeconds } };
   return {
     shared: {
       ...shared,
-      ...(shared.backup && retention !== undefined && { backup: { retention, ...shared.backup } }),
+      ...(shared.backup && origin && { backup: { ...inherited, ...shared.backup } }),
       cluster,
       major: majorOf(request),
       resourceManagerId: origin === undefined ? shared.resourceManagerId : origin.resourceManagerId,
@@ -298,7 +299,7 @@ async function checkNotHome(
 /** Returns the node's first record. It has the settings that the cluster had at that moment. */
 async function restoreFrom(
   request: InitRequest,
-  { record, shared }: Welcome,
+  { record: first, shared }: Welcome,
   config: SidecarConfig,
   withMajor: WithMajor,
 ): Promise<ClusterRecord> {
@@ -316,6 +317,14 @@ async function restoreFrom(
     : await originOfNode(secret, config, asked, request.ofShards?.names);
   const restored = await restoreMachine(from, config, withMajor);
   onlyFromArchive(asked.target);
+  // On Kubernetes, the spec has the policy.
+  const inheritedPolicy = process.env["QUORATE_POD"] === undefined ? restored.inheritedPolicy : undefined;
+  const record = { ...first, inheritedPolicy };
+  if (inheritedPolicy !== undefined) {
+    say(
+      `The new cluster gets its original's policy ${inheritedPolicy.name} when it has ${inheritedPolicy.nodes} nodes that fit it. Until then it has the policy majority.`,
+    );
+  }
   const settings = { ...restored.settings, ...request.settings };
   const topology = firstTopology(config.cluster, record.nodes);
   if (restored.isOnlyShard) {
@@ -362,7 +371,11 @@ export async function writeFirstNode(request: InitRequest, welcome: Welcome): Pr
 export async function initNode(request: InitRequest): Promise<Welcome> {
   await checkMachine(request.machine);
   checkNoAdoption(request.machine.dir);
-  const welcome = await planFirstNode(request);
+  const [planned, origin] = [await planFirstNode(request), originOf(request)];
+  const { withSecondOf } = await import("./inherited-backups.ts");
+  const welcome = origin
+    ? { ...planned, shared: await withSecondOf(origin, planned.shared, checkRepository) }
+    : planned;
   await writeFirstNode(request, welcome);
   return welcome;
 }

@@ -35,6 +35,7 @@ import { post } from "./greeting.ts";
 import {
   checkEmpty,
   checkMachine,
+  checkMinor,
   configText,
   hasAdoption,
   inNewDirectory,
@@ -187,6 +188,7 @@ type Checked = { readonly claim: string; readonly machine: Machine };
 async function checkWithLeader(options: JoinOptions): Promise<Checked> {
   const { claim, machine, planned } = await planJoin(options);
   await checkForJoin(machine, planned.shared.backup);
+  await checkMinor([planned.postgres], planned.shared.major);
   return { claim, machine };
 }
 
@@ -211,15 +213,20 @@ export async function joinNode(options: JoinOptions): Promise<Welcome> {
     const welcome = await ask({ ...options, machine }, { claim, dryRun: false });
     await writeNode(machine, welcome, async (config, withMajor) => {
       await adoption?.takeCopy(config, token);
+      let { record } = welcome;
       if (welcome.restores !== undefined) {
         const { origin, point: name, backupSet, cut } = welcome.restores;
         const { restoreMachine } = await import("./restore-data.ts");
-        await restoreMachine({ origin, target: { kind: "name", name }, backupSet, cut }, config, withMajor);
+        const from = { origin, target: { kind: "name", name } as const, backupSet, cut };
+        record = {
+          ...record,
+          inheritedPolicy: (await restoreMachine(from, config, withMajor)).inheritedPolicy,
+        };
       }
       if (welcome.founds !== undefined) {
         await writeCheckedJson(nodePaths(machine.dir).founding, welcome.founds);
       }
-      return welcome.record;
+      return record;
     });
     await adoption?.endAdoption(machine.dir);
     await removeDurable(claimFile(machine.dir));

@@ -16,6 +16,7 @@ import {
   writeCheckedJson,
   writeDurable,
 } from "@quorate/common";
+import { getNewerMinor, whyNotOpened } from "@quorate/common/postgres/newer-minor.ts";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { Welcome } from "@quorate/config/joining.ts";
@@ -37,6 +38,7 @@ import {
   isRoot,
   pgbackrestProgram,
   postgresPrograms,
+  versionOfPrograms,
 } from "../../upgrades/installation.ts";
 import { checkReachable } from "../local/files.ts";
 import { isPortFree } from "../local/processes.ts";
@@ -147,6 +149,18 @@ export async function checkMachine(machine: Machine): Promise<void> {
     }
   }
   await checkAddress(machine);
+}
+
+/** `others`: the versions of PostgreSQL on the nodes whose data this machine would get. */
+export async function checkMinor(
+  others: readonly (string | null | undefined)[],
+  major: number | undefined,
+): Promise<void> {
+  const own = (await versionOfPrograms(await postgresPrograms(major))) ?? "";
+  const [harm] = others.flatMap((other) => whyNotOpened(other ?? own, own) ?? []);
+  if (harm !== undefined) {
+    throw cliErrors.error("refused", `this machine can't join: ${harm}. ${getNewerMinor}`);
+  }
 }
 
 /** The text of sidecar.json. */
