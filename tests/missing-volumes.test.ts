@@ -126,7 +126,7 @@ async function deadEnd(test: Test, cluster: TestCluster): Promise<void> {
   await cluster.waitUntilWhole();
 }
 
-/** Nobody can be copied from a leader that has no quorum. By hand its data can (docs/repairs.md). */
+/** Nobody can be copied from a leader that has no quorum. By hand its data can (docs/recover.md). */
 async function goneForGood(test: Test, cluster: TestCluster): Promise<void> {
   const leader = await cluster.leader();
   const others = cluster.ids.filter((id) => id !== leader);

@@ -50,7 +50,7 @@ export class PromiseStore {
     }
     const problem = read.kind === "absent" ? "is missing" : `is damaged (${read.reason})`;
     throw new ConfigError(
-      `${this.#file} ${problem}, so this node no longer knows what it promised. If a volume isn't mounted, mount it. If the file is lost for good, remove what is left of it, and rename the node's directory data/ to data.lost/. Never remove that directory, which may be the last copy (docs/repairs.md, "What needs a person")`,
+      `${this.#file} ${problem}, so this node no longer knows what it promised. If a volume isn't mounted, mount it. If the file is lost for good, remove what is left of it, and rename the node's directory data/ to data.lost/. Never remove that directory, which may be the last copy (docs/recover.md, "What needs a person")`,
     );
   }
 

@@ -122,6 +122,6 @@ export function damageFailure(backup: Backup) {
   }
   const todo =
     "it doesn't count, the sound backups stay, and the next one comes from another node if there is one; " +
-    `check the disk of ${backup.node ?? "the node that made it"}, and see "Bad pages" in docs/repairs.md for how it gets new data`;
+    `check the disk of ${backup.node ?? "the node that made it"}, and see "Bad pages" in docs/recover.md for how it gets new data`;
   return { code: "backup_damaged", message, todo } as const;
 }

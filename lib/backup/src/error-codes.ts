@@ -28,7 +28,7 @@ export const backupErrors = defineErrors({
   backup_damaged: {
     means:
       "A backup found pages with wrong checksums on a node. That backup doesn't count towards retention, so no good backup expires because of it.",
-    todo: 'The message names the node and the table. Check that disk. The node is rebuilt automatically if the other nodes form a quorum without it. "Bad pages" in docs/repairs.md says when you have to act.',
+    todo: 'The message names the node and the table. Check that disk. The node is rebuilt automatically if the other nodes form a quorum without it. "Bad pages" in docs/recover.md says when you have to act.',
   },
   backup_failed: {
     means: "pgBackRest failed, and Quorate doesn't know the reason.",

@@ -73,7 +73,7 @@ t.test("a leader that is left alone by disks that are gone is no well one", asyn
   const { advice } = picture(n1, absentStatus("n2"), absentStatus("n3"));
   test.match(
     advice,
-    /NO WRITE IS POSSIBLE: n2, n3 have no data, and n1 can't continue without them\..*\n.*repairs\.md/,
+    /NO WRITE IS POSSIBLE: n2, n3 have no data, and n1 can't continue without them\..*\n.*recover\.md/,
   );
 });
 

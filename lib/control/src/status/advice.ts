@@ -163,7 +163,7 @@ function wayOut(picture: ClusterPicture): string[] {
   }
   return [
     `NO WRITE IS POSSIBLE: ${names(empty)} ${empty.length === 1 ? "has" : "have"} no data, and ${leader === null ? "no node can lead" : `${leader} can't continue`} without ${empty.length === 1 ? "it" : "them"}.`,
-    'Are all volumes mounted? If disks are permanently lost, see "A cluster that can\'t go on" in docs/repairs.md.',
+    'Are all volumes mounted? If disks are permanently lost, see "A cluster that can\'t go on" in docs/recover.md.',
   ];
 }
 

@@ -7,12 +7,12 @@ const isDamaged = ({ pages }: NodePicture): boolean => (pages?.bad.length ?? 0) 
 function wayOut({ leader, nodes, ruleset }: ClusterPicture, { id, pages }: NodePicture): string {
   const sound = nodes.filter((node) => !isDamaged(node) && (node.streaming || node.id === leader));
   if (sound.length === 0) {
-    return 'No running node has an undamaged copy, so all data stays as it is. Bring such a node back, or see "Bad pages" in docs/repairs.md.';
+    return 'No running node has an undamaged copy, so all data stays as it is. Bring such a node back, or see "Bad pages" in docs/recover.md.';
   }
   if (id === leader) {
     const next = sound.find((node) => ruleset?.leaders[node.id] !== undefined);
     return next === undefined
-      ? 'No node with an undamaged copy may lead. See "Bad pages" in docs/repairs.md.'
+      ? 'No node with an undamaged copy may lead. See "Bad pages" in docs/recover.md.'
       : `${id} hands over automatically when another node has checked its pages. To do that now: "quorate switchover --to ${next.id}"`;
   }
   const command = `"quorate node replace ${id}"`;
