@@ -254,9 +254,11 @@ test("docs/settings.md has the present fields of sidecar.json", async (t) => {
 });
 
 test("the pages name each field of orchestrator.json and of the section backup", async (t) => {
-  const lacking = (file: string, schema: z.ZodType): string[] =>
-    Object.keys(fieldsOf(schema)).filter((name) => !new RegExp(`[\`"]${name}[\`"]`).test(read(file)));
-  t.same(lacking("docs/data-root.md", orchestratorConfigSchema), []);
-  t.same(lacking("docs/backup.md", backupConfigSchema), []);
-  t.same(lacking("docs/backup.md", z.object({ novel: z.int() })), ["novel"], "control");
+  const lacking = (text: string, schema: z.ZodType): string[] =>
+    Object.keys(fieldsOf(schema)).filter((name) => !new RegExp(`[\`"]${name}[\`"]`).test(text));
+  const sections = read("docs/settings.md").split(/^## /m);
+  const section = sections.find((each) => each.startsWith("orchestrator.json\n")) ?? "";
+  t.same(lacking(section, orchestratorConfigSchema), []);
+  t.same(lacking(read("docs/backup.md"), backupConfigSchema), []);
+  t.same(lacking(read("docs/backup.md"), z.object({ novel: z.int() })), ["novel"], "control");
 });

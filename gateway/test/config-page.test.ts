@@ -1,5 +1,5 @@
 // needs: nothing
-/** docs/gateway-config.md: its example has every setting with its default, and its table explains each. */
+/** "gateway.json" in docs/settings.md: its example has every setting with its default, and its table explains each. */
 import { readFileSync } from "node:fs";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { restConfigSchema } from "@quorate/config/rest-config.ts";
@@ -13,7 +13,8 @@ type Node = {
   readonly default?: unknown;
 };
 
-const page = readFileSync(new URL("../../docs/gateway-config.md", import.meta.url), "utf8");
+const sections = readFileSync(new URL("../../docs/settings.md", import.meta.url), "utf8").split(/^## /m);
+const page = sections.find((section) => section.startsWith("gateway.json\n")) ?? "";
 /** Some are only a part of the file. */
 const examples = [...page.matchAll(/^```json\n(.*?)^```/gms)].map(([, text = ""]) =>
   JSON.parse(text.startsWith("{") ? text : `{${text}}`),

@@ -110,7 +110,7 @@ const gateways = z
       .describe("A gateway that must stop gets no new clients, and serves its present ones for so long."),
     serviceType: z.enum(["ClusterIP", "NodePort", "LoadBalancer"]).default("ClusterIP"),
     serviceAnnotations: texts.optional(),
-    settings: anything.optional().describe("pool, limits, access …, as in docs/gateway-config.md."),
+    settings: anything.optional().describe("pool, limits, access …, as in docs/settings.md."),
     pods: pods.optional(),
   })
   .meta(

@@ -12,7 +12,7 @@ import { stopAsPlanned } from "./planned-stop.ts";
 import type { ProcessHost } from "./process-host.ts";
 import { checkUpgradeWindow } from "./upgrade-window.ts";
 
-const usage = "usage: quorate sidecar --config FILE [--check]   (docs/data-root.md describes the file)";
+const usage = "usage: quorate sidecar --config FILE [--check]   (docs/settings.md describes the file)";
 
 /** keep.sh, or the supervisor of a local cluster, starts the sidecar again. */
 const exitToRestart = 75;

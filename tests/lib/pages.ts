@@ -18,7 +18,6 @@ export const startPages: readonly string[] = [
     "connect",
     "gateway",
     "gateway-differences",
-    "follower-reads",
     "rest",
     "security",
     "extensions",

@@ -1,4 +1,4 @@
-/** cluster.json: what the command line and the coordinators read (docs/data-root.md). */
+/** cluster.json: what the command line and the coordinators read (docs/settings.md). */
 import { formats } from "@quorate/common";
 import { z } from "zod";
 import {

@@ -1,4 +1,4 @@
-/** gateway.json: every value has a default and a bound (docs/gateway-config.md explains them). */
+/** gateway.json: every value has a default and a bound (docs/settings.md explains them). */
 import { isIP } from "node:net";
 import { z } from "zod";
 import { tenantLimits } from "./fleet-map.ts";

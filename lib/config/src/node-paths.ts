@@ -1,4 +1,4 @@
-/** The paths of a node's files (docs/data-root.md). */
+/** The paths of a node's files (docs/settings.md). */
 import { join } from "node:path";
 import type { TlsFiles } from "@quorate/common";
 

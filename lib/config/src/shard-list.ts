@@ -1,6 +1,6 @@
 /**
  * Where the shards are. The cluster's record says that (topology.ts), unless whoever supplies the nodes does: by `shards`
- * of sidecar.json, or by the file that its `shardsFile` names (docs/data-root.md).
+ * of sidecar.json, or by the file that its `shardsFile` names (docs/settings.md).
  */
 import { readFileSync, statSync } from "node:fs";
 import { formats, hostPort, messageOf, parseCheckedJson } from "@quorate/common";

@@ -1,4 +1,4 @@
-/** sidecar.json: what a sidecar reads (docs/data-root.md). */
+/** sidecar.json: what a sidecar reads (docs/settings.md). */
 
 import { dirname, resolve } from "node:path";
 import { closedTo, foreignOwner, formats, isHostName } from "@quorate/common";

@@ -329,7 +329,7 @@ spec:
                       additionalProperties:
                         type: string
                     settings:
-                      description: pool, limits, access …, as in docs/gateway-config.md.
+                      description: pool, limits, access …, as in docs/settings.md.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     pods:

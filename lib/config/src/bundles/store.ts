@@ -1,5 +1,5 @@
 /**
- * The bundles on one node, in the directory `bundles` of the node (docs/data-root.md). All of it is a copy of what the
+ * The bundles on one node, in the directory `bundles` of the node (docs/settings.md). All of it is a copy of what the
  * cluster has, so whatever is missing is fetched again.
  *
  *   SHA256.tar.gz   a bundle, whose bytes have been compared with its name

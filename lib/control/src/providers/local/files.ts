@@ -1,4 +1,4 @@
-/** The directory of a local cluster (docs/data-root.md): where it is, what the CLI writes into it. */
+/** The directory of a local cluster (docs/settings.md): where it is, what the CLI writes into it. */
 
 import { randomBytes } from "node:crypto";
 import { chmodSync, chownSync, existsSync, mkdirSync, statSync, writeFileSync } from "node:fs";
