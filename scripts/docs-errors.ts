@@ -34,18 +34,18 @@ export function renderErrorsPage(tables: readonly PackageTable[]): string {
   const lines = [
     "# Error codes",
     "",
-    "Every error that Quorate reports has a stable code. The headings are the packages that report them. This page is " +
-      "generated from `src/error-codes.ts` of each package: `npm run docs`.",
+    "Every error that Quorate reports has a stable code. If an entry doesn't say what to do, the error's message " +
+      "does. This page is generated from `src/error-codes.ts` of each package: `npm run docs`.",
   ];
   for (const { workspace, table } of tables) {
-    lines.push("", `## ${workspace}`, "", "| code | what happened | what to do |", "|---|---|---|");
+    lines.push("", `## ${workspace}`, "");
     for (const [code, row] of Object.entries(table).sort(([a], [b]) => (a < b ? -1 : 1))) {
       const other = seen.get(code);
       if (other !== undefined) {
         throw new Error(`error code ${code} is in ${other} and in ${workspace}`);
       }
       seen.set(code, workspace);
-      lines.push(`| \`${code}\` | ${row.means} | ${row.todo} |`);
+      lines.push(`- \`${code}\`: ${row.means} ${row.todo ?? ""}`.trimEnd());
     }
   }
   return `${lines.join("\n")}\n`;

@@ -22,12 +22,10 @@ export const commonErrors = defineErrors({
   },
   build_failed: {
     means: "PostgreSQL or an extension could not be built.",
-    todo: "The message shows the end of the build log and names its file. Install what is missing.",
   },
   bundle_does_not_fit: {
     means:
-      "An extension was built for another PostgreSQL, architecture or C library, or needs system libraries that are missing.",
-    todo: "Install the packages that the message names, or use a build that fits. Nothing was changed.",
+      "An extension was built for another PostgreSQL, architecture or C library, or needs system libraries that are missing. Nothing was changed.",
   },
   cache_closed: {
     means:
@@ -36,7 +34,6 @@ export const commonErrors = defineErrors({
   },
   command_failed: {
     means: "A program that Quorate started failed, or didn't finish in time.",
-    todo: "Read its output in the message.",
   },
   file_damaged: {
     means: "A file that Quorate wrote has a wrong checksum or a wrong format.",
@@ -44,7 +41,6 @@ export const commonErrors = defineErrors({
   },
   file_malformed: {
     means: "A file is not valid JSON, or is not encoded in UTF-8.",
-    todo: "Correct the file that the message names, and save it as UTF-8.",
   },
   newer_format: {
     means: "A newer release of Quorate wrote a file or table in a format that this release can't read.",
@@ -53,7 +49,6 @@ export const commonErrors = defineErrors({
   no_build_tools: {
     means:
       "PostgreSQL or an extension has to be built, and the system lacks a compiler or libraries that only root can install.",
-    todo: "Run the command in the message, then try again.",
   },
   no_extension_source: {
     means: "The source of an extension of the catalogue was found neither on this system nor on the network.",
@@ -61,7 +56,6 @@ export const commonErrors = defineErrors({
   },
   no_pgbackrest: {
     means: "No pgBackRest that supports PostgreSQL 18 was found, neither on this system nor on the network.",
-    todo: "Install one, or provide its packages as the message says.",
   },
   no_postgres_source: {
     means: "The source of the PostgreSQL release was found neither on this system nor on the network.",
@@ -74,7 +68,6 @@ export const commonErrors = defineErrors({
   },
   no_room: {
     means: "A second copy of the data would have filled a disk, so it was not made, or was stopped.",
-    todo: "Free some space, enlarge the disk, or choose another place as the message says.",
   },
   no_such_os_user: {
     means: "Postgres must not run as root, and the unprivileged user that should run it doesn't exist.",

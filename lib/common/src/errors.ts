@@ -8,8 +8,8 @@
 export type ErrorRow = {
   /** What has happened, in one sentence. */
   readonly means: string;
-  /** What the reader can do about it, in one sentence. */
-  readonly todo: string;
+  /** What the reader can do about it, in one sentence. It is left out if only the message can say that. */
+  readonly todo?: string;
 };
 
 export type ErrorTable = Readonly<Record<string, ErrorRow>>;

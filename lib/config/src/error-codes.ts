@@ -4,8 +4,7 @@ import { defineErrors } from "@quorate/common";
 export const configErrors = defineErrors({
   bad_config: {
     means:
-      "There is a mistake in sidecar.json or cluster.json, or in something on the machine that they refer to.",
-    todo: "Do what the message says. Nothing was started or changed.",
+      "There is a mistake in sidecar.json or cluster.json, or in something on the machine that they refer to. Nothing was started or changed.",
   },
 });
 

@@ -4,6 +4,5 @@ import { defineErrors } from "@quorate/common";
 export const orchestratorErrors = defineErrors({
   bad_option: {
     means: "An option or argument of the command has a wrong value. Nothing was changed.",
-    todo: "Correct it as the message says. The command's --help shows the possible values.",
   },
 });

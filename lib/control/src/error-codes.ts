@@ -6,7 +6,6 @@ export const cliErrors = defineErrors({
   adoption_blocked: {
     means:
       "The check has found something that keeps a server or its data directory from being adopted. Nothing was changed.",
-    todo: "Fix what the output names, and run the command again.",
   },
   adoption_failed: {
     means: "A step of an adoption has failed. The message says if the old primary may still be closed.",
@@ -87,7 +86,6 @@ export const cliErrors = defineErrors({
   no_postgres_user: {
     means:
       "Postgres refuses to run as root. If root starts Quorate, it needs the system user postgres, which doesn't exist.",
-    todo: "Make the user with the command in the message, or start Quorate as another user than root.",
   },
   node_unreachable: {
     means: "A node's sidecar doesn't answer.",
@@ -120,7 +118,6 @@ export const cliErrors = defineErrors({
   },
   unknown_node: {
     means: "The cluster has no node with that name. Nothing was changed.",
-    todo: "Use one of the names that the message lists.",
   },
   web_busy: {
     means: "The web page's server is at a limit, or is already running another action. Nothing was changed.",
@@ -147,7 +144,6 @@ export const cliErrors = defineErrors({
   wrong_shard: {
     means:
       "The command needs --shard and was run without it, or it applies to all shards and was run with it. Nothing was changed.",
-    todo: "Add or remove --shard, as the message says.",
   },
 });
 

@@ -8,7 +8,6 @@ export const protoErrors = defineErrors({
   },
   operation_refused: {
     means: "A node can't do what an operator has asked for. The message has the reason.",
-    todo: "Fix the reason, and run the command again.",
   },
   rpc_refused: {
     means: "No program listens at the sidecar's address.",

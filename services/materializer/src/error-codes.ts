@@ -17,7 +17,6 @@ export const materializerErrors = defineErrors({
   move_refused: {
     means:
       "These tables can't be moved as you have asked, or something prevents that at the moment. Nothing was moved.",
-    todo: "Do what the message says, and start the workflow again.",
   },
   old_server_away: {
     means:
@@ -42,7 +41,6 @@ export const materializerErrors = defineErrors({
   sides_disagree: {
     means:
       "A switch was refused, because the source and the target differ. The application uses the same copy of the data as before.",
-    todo: "The message says what differs, and how to fix it.",
   },
   slot_not_copied: {
     means:
