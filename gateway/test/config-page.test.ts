@@ -15,8 +15,9 @@ type Node = {
 
 const sections = readFileSync(new URL("../../docs/settings.md", import.meta.url), "utf8").split(/^## /m);
 const page = sections.find((section) => section.startsWith("gateway.json\n")) ?? "";
+const guide = readFileSync(new URL("../../docs/gateway.md", import.meta.url), "utf8");
 /** Some are only a part of the file. */
-const examples = [...page.matchAll(/^```json\n(.*?)^```/gms)].map(([, text = ""]) =>
+const examples = [...`${page}${guide}`.matchAll(/^```json\n(.*?)^```/gms)].map(([, text = ""]) =>
   JSON.parse(text.startsWith("{") ? text : `{${text}}`),
 );
 const alternatives = ["server.host", "server.port", "shards[].server.host", "shards[].server.port"];
