@@ -1,12 +1,14 @@
 // needs: postgres
 /** No planned change empties an unlogged table unless the user has accepted that. */
 import { poll } from "@quorate/common";
+import { withSteps } from "@quorate/control/jobs/steps.ts";
+import { confirmOnShards } from "@quorate/control/leader/consent.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, quorate, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import t from "tap";
 
 t.test("a planned leader change needs consent while an unlogged table has rows", async (t) => {
-  const cluster = await TestCluster.start(t, { asMachines: false, nodes: 3 });
+  const cluster = await TestCluster.start(t, { asMachines: false, nodes: 3, gateway: true });
   const leader = await cluster.leader();
   const [follower = ""] = cluster.ids.filter((id) => id !== leader);
   const sql = async (text: string) =>
@@ -25,7 +27,29 @@ t.test("a planned leader change needs consent while an unlogged table has rows",
     const stderr = /: the unlogged table public.cache in database app would be emptied\. .*--accept-loss/;
     t.match(await run(...command.split(" ")), { code: 1, stderr }, command);
   }
+  const stderr = /unlogged table public.cache.*"quorate cluster set max_prepared_transactions=/s;
+  t.match(
+    await run("shard", "add", "--accept-limits"),
+    { code: 1, stderr },
+    "the restart for the first shard",
+  );
   t.notMatch(await done(t, cluster, "cluster", "settings"), /shared_buffers = 80MB/, "nothing was stored");
+  const memory: Record<string, unknown> = {};
+  const resumed = {
+    isResumed: true,
+    check: () => undefined,
+    recall: (key: string) => memory[key],
+    commit: async (_: unknown, more: object) => void Object.assign(memory, more),
+  };
+  const resume = (isAffected: boolean) =>
+    withSteps(resumed, () => confirmOnShards([cluster.open], {}, () => isAffected));
+  await t.rejects(
+    resume(true),
+    { code: "loss_not_accepted" },
+    "a job whose first runner died before it asked",
+  );
+  await resume(false);
+  await t.resolves(resume(true), "a job that has got past the question isn't left half done");
   await done(t, cluster, "cluster", "set", "work_mem=5MB");
   await done(t, cluster, "cluster", "restart", follower);
 

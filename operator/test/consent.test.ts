@@ -2,10 +2,12 @@
 import { cliErrors } from "@quorate/control/error-codes.ts";
 import t from "tap";
 import type { Action } from "../src/decide/facts.ts";
-import { perform } from "../src/shell/actions.ts";
+import { keepsGateways, leadersTogether } from "../src/decide/release.ts";
+import { perform, withUnacceptedLoss } from "../src/shell/actions.ts";
 import { type Database, failInOneLine } from "../src/shell/database.ts";
 import type { Observation } from "../src/shell/observation.ts";
 import type { OwnedObjects } from "../src/shell/owned-objects.ts";
+import { World } from "./world.ts";
 
 /** Returns what was done to a cluster whose operations fail with `code` unless they have consent. */
 async function doneBy(
@@ -44,3 +46,22 @@ t.test("a rolling restart and a switchover wait for spec.acceptLoss", async (t) 
     "nor is a repair held up",
   );
 });
+
+t.test(
+  "an upgrade of shards without followers keeps its old gateways until the loss is accepted",
+  async (t) => {
+    const refusing = {
+      perform: async () => failInOneLine(cliErrors.error("loss_not_accepted", "add --accept-loss")),
+    } as unknown as Database;
+    const next = async (spec: object) => {
+      const world = new World();
+      world.happen(`given ${JSON.stringify({ shards: 2, nodes: 1, image: "0.4", ...spec })}`);
+      world.change({ image: "new" });
+      const look = { facts: { ...world.facts(), hasOutdatedGateway: true } } as unknown as Observation;
+      const { facts } = await withUnacceptedLoss(look, refusing);
+      return [keepsGateways(facts), ...leadersTogether(facts).map(({ text }) => text)];
+    };
+    t.match(await next({}), [true, /The upgrade waits: add spec.acceptLoss/]);
+    t.match(await next({ acceptLoss: true }), [false, /when all gateways have the new image/]);
+  },
+);

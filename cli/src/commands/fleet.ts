@@ -8,6 +8,7 @@ import { type Command, InvalidArgumentError } from "commander";
 import type { Terminal } from "../format/terminal.ts";
 import { idleSeconds } from "./cluster.ts";
 import {
+  acceptLossOption,
   commandGroup,
   jsonOption,
   localCommand,
@@ -156,6 +157,7 @@ function addHostCommands(fleet: Command): void {
       parseMajor,
     )
     .option("--without-backup", "with --major: upgrade even without a backup to go back to")
+    .addOption(acceptLossOption())
     .option("--dry-run", "run the checks, and change nothing")
     .action(async (names: string[], options) => {
       if (options.major === undefined && (names.length > 0 || options.withoutBackup === true)) {

@@ -71,6 +71,8 @@ export type Facts = {
   readonly hasBackupSecret: boolean;
   /** A gateway that takes new clients has another image than the spec. */
   readonly hasOutdatedGateway?: boolean;
+  /** Why the pause of an upgrade must not begin: it would lose rows, and the spec doesn't accept that. */
+  readonly unacceptedLoss?: string | undefined;
   /** Of `spec.rest` and its secrets, once the gateways' secret has those. */
   readonly restPrint?: string | undefined;
   /** The same of `spec.logins`, without its roles. */

@@ -35,7 +35,16 @@ const areFollowersDone = (facts: Facts): boolean =>
     );
 
 export const keepsGateways = (facts: Facts): boolean =>
-  changesRelease(facts) && !hasPauseBegun(facts) && !areFollowersDone(facts);
+  changesRelease(facts) &&
+  !hasPauseBegun(facts) &&
+  (!areFollowersDone(facts) || facts.unacceptedLoss !== undefined);
+
+/** New gateways hold their clients until the leaders have changed, so this is the last moment to ask for consent. */
+export const isPauseNext = (facts: Facts): boolean =>
+  changesRelease(facts) &&
+  !hasPauseBegun(facts) &&
+  areFollowersDone(facts) &&
+  facts.hasOutdatedGateway === true;
 
 /** A leader without an upgraded follower restarts. */
 function switchOver(facts: Facts, shard: Shard): Action {
@@ -49,7 +58,7 @@ function switchOver(facts: Facts, shard: Shard): Action {
     : {
         kind: "operation",
         name: "switchover",
-        // The restarts of the followers have asked for consent. No shard may stay behind now.
+        // Consent was asked for before the gateways changed. No shard may stay behind now.
         input: { ...(good.length < able.length && { to }), acceptLoss: true },
         shard: shard.name,
       };
@@ -57,6 +66,10 @@ function switchOver(facts: Facts, shard: Shard): Action {
 
 /** Returns false if it is the followers' turn, or if no release changes. */
 export function* leadersTogether(facts: Facts): Generator<Step, boolean> {
+  if (facts.unacceptedLoss !== undefined) {
+    yield wait(`The upgrade waits: ${facts.unacceptedLoss}`);
+    return true;
+  }
   if (!changesRelease(facts) || keepsGateways(facts)) {
     return false;
   }

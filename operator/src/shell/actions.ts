@@ -1,11 +1,12 @@
 /** Carries out the action of a step. Each one may be repeated. */
-import { codeOf } from "@quorate/common";
+import { codeOf, messageOf } from "@quorate/common";
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import { replacing } from "@quorate/config/logins-config.ts";
 import { restConfigSchema } from "@quorate/config/rest-config.ts";
 import type { Call } from "@quorate/control/operations/index.ts";
 import { outcomeIn, resultOf } from "@quorate/control/worker.ts";
 import type { Action } from "../decide/facts.ts";
+import { isPauseNext } from "../decide/release.ts";
 import { recordedLogins } from "../logins.ts";
 import { backupKey, suffixes } from "../names.ts";
 import { kept } from "../objects/common.ts";
@@ -118,6 +119,14 @@ async function confirmRolling({ facts }: Observation, database: Database): Promi
         }
       });
   }
+}
+
+/** Adds the loss that keeps an upgrade of shards from its pause. A shard without followers has not been asked before. */
+export async function withUnacceptedLoss(look: Observation, database: Database): Promise<Observation> {
+  const unacceptedLoss = isPauseNext(look.facts)
+    ? await confirmRolling(look, database).then(() => undefined, messageOf)
+    : undefined;
+  return { ...look, facts: { ...look.facts, unacceptedLoss } };
 }
 
 export async function perform(

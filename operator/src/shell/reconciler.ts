@@ -14,7 +14,7 @@ import { nextSteps } from "../decide/steps.ts";
 import { labels, suffixes } from "../names.ts";
 import { nameOf } from "../objects/common.ts";
 import type { Roster } from "../roster.ts";
-import { perform } from "./actions.ts";
+import { perform, withUnacceptedLoss } from "./actions.ts";
 import { ApiError, type Objects } from "./api.ts";
 import { BucketTrial } from "./bucket-trial.ts";
 import { Database } from "./database.ts";
@@ -166,7 +166,8 @@ export class Reconciler {
             withRotated(this.owned, keys, this.database.rotatedSecrets),
             logins.bindPassword,
           );
-    const look = await observeCluster(this.owned, this.database, { roster, keys, passwords });
+    const observed = await observeCluster(this.owned, this.database, { roster, keys, passwords });
+    const look = await withUnacceptedLoss(observed, this.database);
     const sights = [...look.sights.values()];
     const isHeard = sights.every(({ isHeard, writer }) => isHeard || writer !== undefined);
     const peers = sights.flatMap(({ statuses }) =>

@@ -1,5 +1,6 @@
 /** quorate fleet upgrade --major: the databases that are named get another major version of PostgreSQL, in place. */
 import { registerClusterName } from "@quorate/config/host-config.ts";
+import { type Consent, confirmOnShards } from "@quorate/control/leader/consent.ts";
 import { done, say } from "@quorate/control/report.ts";
 import { upgradeInPlace } from "@quorate/control/upgrades/major/in-place.ts";
 import { Batch } from "./batch.ts";
@@ -15,12 +16,17 @@ import {
 import { fleetProvider } from "./provider.ts";
 import { withRegister } from "./register.ts";
 
-type MajorOptions = { readonly major: number; readonly dryRun?: boolean; readonly withoutBackup?: boolean };
+type MajorOptions = Consent & {
+  readonly major: number;
+  readonly dryRun?: boolean;
+  readonly withoutBackup?: boolean;
+};
 
 async function upgradeOne(fleet: Fleet, seated: Seated, options: MajorOptions): Promise<void> {
   const cluster = { ...clusterIn(fleet, seated), provider: fleetProvider(fleet) };
   // One that is in the middle of an upgrade has no leader. The upgrade says what is wrong.
   await wake(cluster).catch(() => undefined);
+  await confirmOnShards([cluster], options);
   await whileAwake(cluster, () => upgradeInPlace(cluster, options));
 }
 

@@ -43,7 +43,7 @@ export const rows = {
   "fleet backup": ofFleet({ place: name, second: flag }, async (options) =>
     (await import("./backups.ts")).setFleetBackups(options.place, options),
   ),
-  "fleet upgrade": ofFleet({ dryRun: flag }, async (options) =>
+  "fleet upgrade": ofFleet({ acceptLoss: flag, dryRun: flag }, async (options) =>
     (await import("./upgrade.ts")).upgrade(options),
   ),
   "fleet upgrade --major": ofFleet(
@@ -52,6 +52,7 @@ export const rows = {
       names: z.array(name).min(1, "name the databases: each one stops for its upgrade"),
       dryRun: flag,
       withoutBackup: flag,
+      acceptLoss: flag,
     },
     async (options) => (await import("./major.ts")).upgradeMajor(options.names, options),
   ),

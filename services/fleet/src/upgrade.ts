@@ -7,6 +7,7 @@ import { poll, refreshProgramCopy } from "@quorate/common";
 import { registerClusterName } from "@quorate/config/host-config.ts";
 import { takeSightings } from "@quorate/control/deployment/observe.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
+import { type Consent, confirmOnShards } from "@quorate/control/leader/consent.ts";
 import { perform } from "@quorate/control/operations/index.ts";
 import { counted, done, reporter, say } from "@quorate/control/report.ts";
 import { workTogether } from "@quorate/control/upgrades/upgrade.ts";
@@ -103,7 +104,7 @@ async function restartCluster(fleet: Fleet, seated: Seated, title: string): Prom
     open: async () => ({ ...cluster, provider: fleetProvider(fleet) }),
   };
   const caller = { kind: "program", id: randomUUID(), by: "fleet upgrade" } as const;
-  // The hosts run the new release already, so one database can't stay behind for its unlogged tables.
+  // The command has asked for consent. The hosts run the new release by now, so no database can stay behind.
   await whileAwake(cluster, () =>
     perform("cluster restart", target, { ids, acceptLoss: true }, reporter(), caller),
   );
@@ -138,10 +139,20 @@ async function restartAll(fleet: Fleet, progress: UpgradeProgress): Promise<void
   );
 }
 
-export function upgrade(options: FleetOption & { readonly dryRun?: boolean }) {
+/** A sleeper has no leader, and so nothing to lose. */
+async function confirmLosses(fleet: Fleet, consent: Consent): Promise<void> {
+  const batch = new Batch();
+  for (const entry of await withRegister(fleet, (register) => register.all())) {
+    await batch.attempt(titleOf(entry), () => confirmOnShards([clusterIn(fleet, entry)], consent));
+  }
+  batch.finish();
+}
+
+export function upgrade(options: FleetOption & Consent & { readonly dryRun?: boolean }) {
   return alone(options, async (fleet) => {
     refreshProgramCopy();
     const release = await check(fleet);
+    await (UpgradeProgress.isUnfinished(fleet.dir) || confirmLosses(fleet, options));
     if (options.dryRun === true) {
       say("One host after the other, then each database that is awake. Nothing has been changed.");
       return done();

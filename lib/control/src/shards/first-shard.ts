@@ -3,7 +3,7 @@
  * finishes an interrupted one. Until a database is sharded, its clients notice at most a restart.
  */
 
-import { messageOf, poll } from "@quorate/common";
+import { codeOf, messageOf, poll } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { type Description, manage } from "@quorate/proto/management.ts";
 import { adviceFor } from "../deployment/advice.ts";
@@ -13,6 +13,7 @@ import { describeTimeoutMs } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { declinedError, once } from "../jobs/steps.ts";
+import { refuseLosses } from "../leader/unlogged-losses.ts";
 import { reporter, say, warn } from "../report.ts";
 import { changeSettings } from "../settings/settings.ts";
 import { leaderOf } from "./points.ts";
@@ -85,6 +86,13 @@ async function allowPreparedTransactions(home: Deployment, record: ClusterRecord
   const { connections, has } = await read();
   if (has < connections || record.settings[name] === undefined || record.previousSettings !== null) {
     const value = has < connections ? 2 * connections : has;
+    await refuseLosses(has < connections ? [home] : []).catch((error: unknown) => {
+      throw codeOf(error) === "loss_not_accepted"
+        ? declinedError(
+            `${messageOf(error)} in "quorate cluster set ${name}=${value}", and repeat this command`,
+          )
+        : error;
+    });
     say(`setting ${name} to ${value}, for commits on several shards`);
     await changeSettings(home, { value: { [name]: value }, unset: [] }, {});
   }
