@@ -18,7 +18,7 @@ export function refuseSuperseded(info: RepositoryInfo): void {
   if (marked !== undefined) {
     throw backupErrors.error(
       "nothing_to_restore",
-      `these backups end at a major upgrade, and lack all later writes. For the latest data, set "stanza": "${marked.supersededBy}" in the file that describes the backups. For the old cluster, add --backup-set ${marked.label}`,
+      `these backups end at a major upgrade, and lack all later writes. For the latest data, set "stanza": "${marked.supersededBy}" in the file that describes the backups. For the old cluster, add --backup-set ${marked.label}, or with shards --to-name`,
     );
   }
 }

@@ -53,6 +53,12 @@ test("a restore of all shards takes the newest point that every archive reaches"
   await t.rejects(chosen(5), { code: "archive_gap" });
 });
 
+test("the latest state of shards that an upgrade has replaced is refused", async (t) => {
+  const replaced = { ...shards(0), refuseSuperseded: () => Promise.reject(new Error("superseded")) };
+  await t.rejects(choosePoint(replaced, { kind: "latest" }), /superseded/);
+  t.equal((await choosePoint(replaced, { kind: "name", name: "in-9" })).name, "in-9");
+});
+
 test("an LSN needs a shard, and a moment in the future is called so", async (t) => {
   await t.rejects(choosePoint(shards(0), { kind: "lsn", lsn: "0/D0C0E50" }), {
     code: "wrong_shard",

@@ -7,11 +7,18 @@ import { machineFiles } from "@quorate/config/machine-files.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { resourceManagerLike } from "@quorate/config/resource-manager.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { mayFollow, type TwinStage, type TwinState, twinConfig, twinDir } from "@quorate/config/twin.ts";
+import {
+  mayFollow,
+  stanzaOf,
+  type TwinStage,
+  type TwinState,
+  twinConfig,
+  twinDir,
+} from "@quorate/config/twin.ts";
 import type { RequestOf } from "@quorate/proto/management.ts";
 import { refuse } from "../cluster/record-store.ts";
 import { killLeftovers } from "../postgres-process.ts";
-import { supersedeBackups } from "./old-backups.ts";
+import { keepSuperseding, rememberOldStanza, supersedeBackups } from "./old-backups.ts";
 import { checkTwin } from "./twin-check.ts";
 import { makeTwinFiles, stateFile, writeState } from "./twin-files.ts";
 
@@ -54,6 +61,7 @@ export class Twin {
   }
 
   start(): Promise<void> {
+    keepSuperseding(this.#dir, this.#options);
     return this.#inTurn(() => this.#start());
   }
 
@@ -91,13 +99,15 @@ export class Twin {
         await this.#stop("SIGTERM");
         await killLeftovers(nodePaths(this.#dir).data, stopTimeoutMs);
       }
+      const retires = stage.name === "retired" && state.stage.name !== "retired";
+      await (retires && rememberOldStanza(this.#options.config()));
       await this.#put({ ...state, stage });
-      if (stage.name === "retired" && state.stage.name !== "retired") {
+      if (retires) {
         const { config, leads, retire, logger } = this.#options;
         const wasLeader = leads();
         await retire();
         if (wasLeader) {
-          await supersedeBackups(config(), state.plan, logger);
+          await supersedeBackups(config(), stanzaOf(config().cluster, state.plan), logger);
         }
       } else if (stage.name === "moving") {
         setImmediate(this.#options.restart);

@@ -218,6 +218,7 @@ async function goalAt(
 }
 
 async function latestGoal(from: ShardBackups, points: readonly Point[]): Promise<Goal | undefined> {
+  await from.refuseSuperseded?.();
   const point = await newestWithWal(from, points);
   const alone =
     point === points.at(-1) && point && hasOnlyHome(point) ? await homeAlone(from, point) : undefined;

@@ -20,6 +20,8 @@ export interface ShardBackups {
   backupsOf(shard: string, point: Point): Promise<Readonly<ReplyOf<"listBackups">> | undefined>;
   /** Absent: the repositories are out of this command's reach. */
   hasWal?(shard: string, point: Point): Promise<boolean>;
+  /** Throws if an online upgrade has replaced the cluster of these backups. */
+  refuseSuperseded?(): Promise<void>;
 }
 
 /** What that shard replays to, in the history in which it has written the point. */

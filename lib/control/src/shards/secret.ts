@@ -3,6 +3,7 @@
 import { existsSync, statSync } from "node:fs";
 import { listBackups } from "@quorate/backup/archive-histories.ts";
 import { findPoints } from "@quorate/backup/point-files.ts";
+import { refuseSuperseded } from "@quorate/backup/superseded.ts";
 import { formats, messageOf } from "@quorate/common";
 import { ConfigError, parseConfigFile } from "@quorate/config/config-file.ts";
 import { type Shared, sharedSchema } from "@quorate/config/machine-files.ts";
@@ -80,6 +81,8 @@ export function originOfShard({ shards, ...home }: ShardsSecret, shard: string, 
 export function backupsInSecret(secret: ShardsSecret, config: SidecarConfig): ShardBackups {
   return {
     requested: async () => [],
+    refuseSuperseded: () =>
+      withOrigin(secret, config, async ({ pgbackrest }) => refuseSuperseded(await pgbackrest.info())),
     points: (query) => withOrigin(secret, config, (source) => findPoints(source, query)),
     backupsOf: (shard, point) =>
       withOrigin(originOfShard(secret, shard, point), config, ({ pgbackrest }) => listBackups(pgbackrest)),
