@@ -89,6 +89,11 @@ test("check, import, switch, reverse, switch, complete", async (t) => {
   );
   await verb("switchover");
   t.match(await importing, /no differences/);
+  await verb("workflow", "password", "--password-file", file);
+  const stored = await run("grep", ["-rl", password, cluster.dir], { okCodes: [0, 1, 2] });
+  t.equal(stored.stdout, "", "neither a table nor the WAL has the password, so no backup gets it");
+  // The next leader must still be able to read it.
+  await verb("secret", "rotate", "replication");
 
   const gateway = cluster.open.file.gateways[0]?.ports.any ?? 0;
   t.equal(await order(old.port), 20_001);

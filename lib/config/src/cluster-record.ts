@@ -154,6 +154,8 @@ export const clusterRecordSchema = z.looseObject({
   backup: recordedBackupSchema.optional(),
   /** Names the repository whose key "quorate secret backup" has last printed. */
   savedBackupKey: z.string().optional(),
+  /** It seals the passwords of imports (import-secrets.ts). */
+  importKey: z.string().optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */

@@ -29,7 +29,7 @@ export const importSpecSchema = z.object({
     /** As in libpq. Some providers find the server by it. */
     options: z.string().optional(),
   }),
-  /** Never shown, and erased when the workflow ends. */
+  /** Never shown, stored sealed (import-secrets.ts), and erased when the workflow ends. */
   secret: z.object({ password: z.string().optional(), key: z.string().optional() }).default({}),
   /** The name that the database gets in this cluster. */
   database: name,

@@ -31,6 +31,13 @@ test("the parts of a URL", async (t) => {
   );
 });
 
+test("another machine is verified, unless the URL names a mode", async (t) => {
+  const modeOf = (url: string) => parseSource(url, undefined, nowhere)?.source.sslmode;
+  t.equal(modeOf("postgres://me@db/shop"), "verify-full");
+  t.equal(modeOf("postgres://me@localhost,db/shop"), "verify-full");
+  t.equal(modeOf("postgres://me@db/shop?sslmode=prefer"), "prefer");
+});
+
 test("keywords, what providers put into URLs, and what quorate url prints", async (t) => {
   t.match(
     parseSource("host = db user=me dbname='my \\'shop' password=a\\ b keepalives=1", undefined, nowhere),

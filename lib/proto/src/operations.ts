@@ -267,6 +267,8 @@ export const operations = {
 
   /** On the leader. It only reads. */
   checkImport: [importSpecSchema, importReportSchema],
+  /** On the leader: returns what may be stored in the import's record. */
+  sealImport: [importSpecSchema.shape.secret, importSpecSchema.shape.secret],
   /** On the leader: a workflow has been started. */
   lookForWorkflows: [nothing, nothing],
 

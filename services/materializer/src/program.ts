@@ -3,7 +3,17 @@ import { setMaxListeners } from "node:events";
 import { flushCompileCache } from "node:module";
 import { json } from "node:stream/consumers";
 import { parseArgs } from "node:util";
-import { createLogger, giveUpRoot, messageOf, postgresUser, usePeerAddresses } from "@quorate/common";
+import {
+  createLogger,
+  formats,
+  giveUpRoot,
+  messageOf,
+  postgresUser,
+  readStored,
+  usePeerAddresses,
+} from "@quorate/common";
+import { clusterRecordSchema } from "@quorate/config/cluster-record.ts";
+import { openImportSecret } from "@quorate/config/import-secrets.ts";
 import { importSpecSchema } from "@quorate/config/import-spec.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -11,6 +21,7 @@ import type { ExitNotice } from "@quorate/proto/tables/workflow-records.ts";
 import { checkImport } from "./import/check.ts";
 import { leaderServer, shardServers } from "./leaders.ts";
 import { moverOf } from "./movers.ts";
+import type { Workflow } from "./records.ts";
 import type { Server } from "./server.ts";
 import { shardNodes } from "./shard-nodes.ts";
 import { runWorkflows } from "./workflows.ts";
@@ -63,12 +74,23 @@ if (values["check-import"] === true) {
   }
 }
 
+async function opened(workflow: Workflow): Promise<Workflow> {
+  const wish = importSpecSchema.pick({ secret: true }).loose().safeParse(workflow.wish).data;
+  if (workflow.kind !== "import" || wish === undefined) {
+    return workflow;
+  }
+  const read = await readStored(formats.record, clusterRecordSchema, nodePaths(config.dir).record);
+  const importKey = read.kind === "ok" ? read.value.importKey : undefined;
+  return { ...workflow, wish: { ...wish, secret: openImportSecret(config, importKey, wish.secret) } };
+}
+
 // Each session listens to its turn's signal.
 setMaxListeners(0);
 process.on("disconnect", () => process.exit(0));
 try {
   await runWorkflows({
     records: own("postgres"),
+    opened,
     moverOf: ({ id, kind, wish }, logger) =>
       moverOf(kind, wish, { id, own, shard, binDir: config.postgres.binDir, logger }),
     signal: new AbortController().signal,

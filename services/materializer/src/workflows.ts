@@ -10,20 +10,28 @@ export type WorkflowsOptions = Pick<RunnerOptions, "signal" | "limits" | "before
   /** The database "postgres" of the leader. */
   readonly records: Server;
   readonly moverOf: (workflow: Workflow, logger: Logger) => Mover;
+  /** Returns the workflow with its secrets opened. */
+  readonly opened?: (workflow: Workflow) => Promise<Workflow>;
   readonly logger: Logger;
 };
 
 type Run = { workflow: Workflow; made?: Mover };
 
 /** Fails if the records can't be reached: this node may no longer lead. */
-export function runWorkflows({ records, moverOf, logger: parent, ...more }: WorkflowsOptions): Promise<void> {
+export function runWorkflows({
+  records,
+  moverOf,
+  opened = async (each) => each,
+  logger: parent,
+  ...more
+}: WorkflowsOptions): Promise<void> {
   return scoped(more.signal, async (signal) => {
     const client = (await connect(records, signal)).setMaxListeners(0);
     const session = shared(client);
     const over = Promise.withResolvers<void>();
     const running = new Map<string, Run>();
     const look = async (): Promise<void> => {
-      for (const workflow of await unfinishedWorkflows(session)) {
+      for (const workflow of await Promise.all((await unfinishedWorkflows(session)).map(opened))) {
         const known = running.get(workflow.id);
         if (known !== undefined) {
           if (!isDeepStrictEqual(known.workflow.wish, workflow.wish)) {

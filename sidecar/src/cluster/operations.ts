@@ -17,6 +17,7 @@ import { searchLog } from "@quorate/common/log-search.ts";
 import { whyNotOpened } from "@quorate/common/postgres/newer-minor.ts";
 import { generationOf } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
+import { sealedImportKey, sealImportSecret } from "@quorate/config/import-secrets.ts";
 import { runningJob } from "@quorate/config/jobs.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
 import { hasAsciiCtypeSql } from "@quorate/config/locale.ts";
@@ -443,6 +444,13 @@ function allHandlers(parts: OperationParts): CoreHandlers {
     loginKey: async () => loginKey(config),
     revokeLogins: (revocation) => revokeLogins(recordStore, revocation).then(done),
     checkImport: (wish, signal) => parts.materializer.checkImport(wish, signal),
+    async sealImport(secret) {
+      const { importKey } = await recordStore.change(({ record, invitations }) => ({
+        invitations,
+        record: { ...record, importKey: sealedImportKey(config, record.importKey) },
+      }));
+      return sealImportSecret(config, importKey, secret);
+    },
     lookForWorkflows: async () => {
       parts.materializer.lookIn(0);
       return done();

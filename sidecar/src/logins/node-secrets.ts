@@ -4,6 +4,7 @@
  */
 import { statSync } from "node:fs";
 import type { PostgresOwner } from "@quorate/common";
+import { sealedImportKey } from "@quorate/config/import-secrets.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import {
   fileOfSecret,
@@ -152,7 +153,7 @@ export class NodeSecrets {
     return done;
   }
 
-  /** The secrets of REST and of logins are sealed with the gateways' password, and those of backups with that of replication. */
+  /** The secrets of REST and of logins are sealed with the gateways' password, and those of backups and imports with that of replication. */
   #note({ name, from, state: { version, value, next, former } }: RequestOf<"noteSecret">): Promise<unknown> {
     const { config, recordStore } = this.#options;
     return recordStore.change(({ record, invitations }) => {
@@ -167,7 +168,9 @@ export class NodeSecrets {
         record.backup && { backup: resealed(config, record.backup, value) };
       const logins = name === "gateway" &&
         record.logins && { logins: resealedLogins(config, record.logins, value) };
-      return { invitations, record: { ...record, ...rest, ...backup, ...logins, secrets } };
+      const imports = name === "replication" &&
+        record.importKey !== undefined && { importKey: sealedImportKey(config, record.importKey, value) };
+      return { invitations, record: { ...record, ...rest, ...backup, ...logins, ...imports, secrets } };
     });
   }
 }

@@ -2,6 +2,7 @@
 
 import { hostPort } from "@quorate/common";
 import type { Deployment } from "../deployment/deployment.ts";
+import { askLeader } from "../deployment/observe.ts";
 import { cliErrors } from "../error-codes.ts";
 import { say } from "../report.ts";
 import { beginWorkflow, type StartOptions } from "../workflows/records.ts";
@@ -31,6 +32,7 @@ export async function startImport(cluster: Deployment, url: string, options: Imp
   }
   const summary = `${hostPort(source.host, source.port)}/${source.database} into ${database}${spec.oneWay ? ", one way" : ""}`;
   const call = "quorate.start_workflow($1, 'import', $2, $3)";
-  await beginWorkflow(cluster, options, call, name, summary, JSON.stringify(spec));
+  const secret = await askLeader(cluster, "sealImport", spec.secret);
+  await beginWorkflow(cluster, options, call, name, summary, JSON.stringify({ ...spec, secret }));
   return await watchUntilFollowing(cluster, name, options);
 }

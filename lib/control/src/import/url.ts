@@ -1,4 +1,7 @@
-/** The old server's URL, read as libpq reads it. No message repeats the URL, because it may have the password. */
+/**
+ * The old server's URL, read as libpq reads it, except that another machine's certificate is verified by default. No
+ * message repeats the URL, because it may have the password.
+ */
 import { existsSync } from "node:fs";
 import { homedir } from "node:os";
 import path from "node:path";
@@ -9,8 +12,10 @@ import {
   readPasswordFile,
   readTextFile,
 } from "@quorate/common";
+import { isLoopback } from "@quorate/config/config-file.ts";
 import { type ImportSpec, sslModes } from "@quorate/config/import-spec.ts";
 import { bad } from "../error-codes.ts";
+import { warn } from "../report.ts";
 
 /** The parameters that count, and the variables that stand in for them. PGOPTIONS is meant for people's sessions. */
 const variables = {
@@ -99,8 +104,10 @@ export function parseSources(
     throw bad("channel_binding must be one of disable, prefer, require");
   }
   const usesSystem = get("sslrootcert") === "system";
+  const isFar = places.some(({ host }) => !isLoopback(host) && !host.startsWith("/"));
+  const named = get("sslmode");
   const sslmode = sslModes.find(
-    (mode) => mode === (get("sslmode") ?? (usesSystem ? "verify-full" : "prefer")),
+    (mode) => mode === (named ?? (usesSystem || isFar ? "verify-full" : "prefer")),
   );
   if (sslmode === undefined) {
     throw bad(`sslmode must be one of ${sslModes.join(", ")}`);
@@ -110,7 +117,12 @@ export function parseSources(
   }
   const rootCert = usesSystem ? undefined : fileOf("sslrootcert", "root.crt");
   if (sslmode.startsWith("verify") && !usesSystem && rootCert === undefined) {
-    throw bad(`sslmode=${sslmode} needs sslrootcert=FILE, or sslrootcert=system`);
+    if (named !== undefined) {
+      throw bad(`sslmode=${sslmode} needs sslrootcert=FILE, or sslrootcert=system`);
+    }
+    warn(
+      "The server's certificate must come from a public authority. For another authority, add sslrootcert=FILE to the URL. To verify nothing, add sslmode=require, or sslmode=disable for a server without TLS.",
+    );
   }
   const password = passwordFile === undefined ? get("password") : readPassword(passwordFile);
   const [cert, key] = [fileOf("sslcert", "postgresql.crt"), fileOf("sslkey", "postgresql.key")];
