@@ -35,3 +35,13 @@ t.test("a mistake names the file, and never quotes it", async (t) => {
     t.throws(() => parseJsonText(given, "x.json"), { code: "file_malformed", message });
   }
 });
+
+t.test("a repeated key is refused, because its first value would be dropped", async (t) => {
+  const repeated = '{"access": [{"user": "a"}, {"user": "b"}],\n"\\u0061ccess" : []}';
+  t.throws(() => parseJsonText(repeated, "x.json"), {
+    code: "file_malformed",
+    message: /repeats a key in line 2/,
+  });
+  const distinct = { a: { a: '"a": {', b: ["b", "b"] }, b: "}" };
+  t.strictSame(parseJsonText(JSON.stringify(distinct), "x.json"), distinct);
+});

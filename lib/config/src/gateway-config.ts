@@ -21,10 +21,19 @@ function isNetwork(text: string): boolean {
   return version !== 0 && /^\d{1,3}$/.test(bits) && Number(bits) <= (version === 4 ? 32 : 128);
 }
 
+/** It looks like a list, a pattern, a quotation or a keyword, but would be one literal name, so a rejection would miss. */
+export const isAmbiguous = (name: string): boolean =>
+  !name.startsWith("/") &&
+  (/[,*"]/.test(name) ||
+    (/^(all|replication|same(user|role|group|host|net))$/i.test(name) && name !== name.toLowerCase()));
+const ambiguity =
+  'is ambiguous: write several names as ["a", "b"], keywords such as all in lower case, and a pattern or an unusual name as a regular expression like /^app_';
+
 /** What pg_hba.conf would take for something else must not pass for a name that nobody has. */
 const ruleName = z
   .string()
-  .refine((name) => !/^([+/]?$|@)/.test(name), "must be a name, +role or /regular expression, and no @file");
+  .refine((name) => !/^([+/]?$|@)/.test(name), "must be a name, +role or /regular expression, and no @file")
+  .refine((name) => !isAmbiguous(name), ambiguity);
 /** The words all, samehost and samenet have this form, too. */
 const hostName = /^\.?([a-z0-9_-]+\.)*[a-z][a-z0-9_-]*$/i;
 const ruleAddress = z
@@ -32,7 +41,8 @@ const ruleAddress = z
   .refine(
     (text) => isNetwork(text) || hostName.test(text),
     "must be an address (10.1.2.3), a network (10.0.0.0/8), the name of a host, all, samehost or samenet",
-  );
+  )
+  .refine((text) => !isAmbiguous(text), ambiguity);
 const oneOrMore = <T extends z.ZodType>(each: T) => z.union([each, z.array(each).min(1).max(1_000)]);
 
 /** As a line of pg_hba.conf: the first that fits counts, and if none does, nobody gets in. */

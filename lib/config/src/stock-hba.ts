@@ -1,7 +1,8 @@
 /** A gateway's access rules as lines of pg_hba.conf, for a server that clients reach directly (docs/leave.md). Pure. */
 import { isIP } from "node:net";
+import { linesOfFile } from "./access-lines.ts";
 import { isLoopback } from "./config-file.ts";
-import { gatewayConfigSchema } from "./gateway-config.ts";
+import { gatewayConfigSchema, isAmbiguous } from "./gateway-config.ts";
 import type { SidecarConfig } from "./sidecar-config.ts";
 
 /** The sidecar keeps the lines in this file of the data directory, so that every copy and backup has them. */
@@ -33,6 +34,26 @@ export function hbaOfAccess(access: unknown, needsTls: boolean): string[] {
     return [address]
       .flat()
       .map((each) => [isOnlyTls ? "hostssl" : type, ...who, withMask(each), method].join(" "));
+  });
+}
+
+/** A name of pg_hba.conf as a rule must write it. A group has no other form. */
+export const asRuleName = (name: string): string =>
+  isAmbiguous(name) && !name.startsWith("+") ? `/^${name.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")}$` : name;
+
+/** The rules of a node's `accessFile`. Undefined: it had none, and admitted everybody. */
+export function accessOfHba(text: string): object[] | undefined {
+  const lines = linesOfFile(text);
+  if (lines.every((line) => /^host(ssl)? all all all scram-sha-256$/.test(line))) {
+    return undefined;
+  }
+  const unquoted = (word: string): string => word.replace(/^(\+?)"(.*)"$/, "$1$2").replaceAll('""', '"');
+  const names = (field = ""): string[] =>
+    (field.match(/(?:"[^"]*"|[^",])+/g) ?? []).map(unquoted).map(asRuleName);
+  return lines.map((line) => {
+    const [type, database, user, address, method] = line.match(/(?:"[^"]*"|[^" ])+/g) ?? [];
+    const action = method === "reject" ? "reject" : "allow";
+    return { type, database: names(database), user: names(user), address: address?.toLowerCase(), action };
   });
 }
 

@@ -1,4 +1,4 @@
-import { hbaOfAccess } from "@quorate/config/stock-hba.ts";
+import { accessOfHba, hbaOfAccess } from "@quorate/config/stock-hba.ts";
 import t from "tap";
 import { stockPostgresqlConf, withoutNodeSettings, withSettings } from "../src/leave/stock-settings.ts";
 
@@ -8,7 +8,7 @@ t.test("a gateway's rules become lines of pg_hba.conf", async (t) => {
     { address: ["10.1.66.7", "fd00::1", ".example.com"], action: "reject" },
     { type: "hostnossl", action: "allow" },
     {
-      database: ["sameuser", "a,b"],
+      database: ["sameuser", "a b"],
       user: ["+night shift", '/^x"{1,2}', "#\nhost"],
       address: "10.0.0.0/8",
       action: "allow",
@@ -18,9 +18,33 @@ t.test("a gateway's rules become lines of pg_hba.conf", async (t) => {
     "host all all 10.1.66.7/32 reject",
     "host all all fd00::1/128 reject",
     "host all all .example.com reject",
-    'hostssl sameuser,"a,b" +"night shift","/^x""{1,2}","#?host" 10.0.0.0/8 scram-sha-256',
+    'hostssl sameuser,"a b" +"night shift","/^x""{1,2}","#?host" 10.0.0.0/8 scram-sha-256',
   ]);
   t.equal(hbaOfAccess(access, false)[3], "hostnossl all all all scram-sha-256", "without the demand for TLS");
+});
+
+t.test("a rule whose name would match nobody is refused", async (t) => {
+  for (const who of [
+    { user: "contractor,intern" },
+    { user: ["+a,+b"] },
+    { user: '"all"' },
+    { database: "*" },
+    { database: "shop_*" },
+    { database: "ALL" },
+    { address: "All" },
+  ]) {
+    t.throws(() => hbaOfAccess([{ ...who, action: "reject" }], false), /is ambiguous/, JSON.stringify(who));
+  }
+});
+
+t.test("the lines in a backup become rules again", async (t) => {
+  const lines = [
+    'host all +"night shift","/^x""{1,2}" 10.1.66.7/32 reject',
+    "hostssl sameuser,shop all .example.com scram-sha-256",
+  ];
+  t.same(hbaOfAccess(accessOfHba(`# A comment\n${lines.join("\n")}\n`), false), lines);
+  t.match(accessOfHba('host ALL "a,*" all reject'), [{ database: ["/^ALL$"], user: ["/^a,\\*$"] }]);
+  t.equal(accessOfHba(hbaOfAccess(undefined, true).join()), undefined, "the default stays the default");
 });
 
 t.test("the stock server gets the cluster's settings, and none that name a node's files", async (t) => {

@@ -3,6 +3,7 @@ import { isIPv4 } from "node:net";
 import { isLoopback } from "@quorate/config/config-file.ts";
 import type { Finding } from "@quorate/config/import-spec.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
+import { asRuleName } from "@quorate/config/stock-hba.ts";
 import { blocks, listed, warns } from "./findings.ts";
 
 /** A row of pg_hba_file_rules. A line with a mistake has only its place. */
@@ -46,8 +47,8 @@ function prefixLength(netmask: string): number {
 
 const ruleOf = (line: HbaLine): AccessRule => ({
   type: line.type === "hostnogssenc" ? "host" : line.type,
-  database: line.databases,
-  user: line.users,
+  database: line.databases?.map(asRuleName) ?? null,
+  user: line.users?.map(asRuleName) ?? null,
   address: line.netmask === null ? line.address : `${line.address}/${prefixLength(line.netmask)}`,
   action: allows(line) ? "allow" : "reject",
 });

@@ -225,8 +225,8 @@ export async function inNewDirectory<T>(dir: string, work: () => Promise<T>): Pr
   }
 }
 
-/** Gives the new node the programs of this major version. */
-export type WithMajor = (major?: number) => Promise<SidecarConfig>;
+/** Gives the new node the programs of this major version, and these settings of its gateway. */
+export type WithMajor = (major?: number, pooler?: Welcome["shared"]["pooler"]) => Promise<SidecarConfig>;
 
 /** sidecar.json appears last: without it, the directory has no node. `prepare` returns the node's first record. */
 export async function writeNode(
@@ -238,8 +238,8 @@ export async function writeNode(
   const draft = path.join(dir, draftName);
   await checkLocale(welcome.shared.locale);
   await writeSecrets(dir, welcome.shared.secrets);
-  const withMajor: WithMajor = async (major = welcome.shared.major) => {
-    const text = await configText(machine, { ...welcome, shared: { ...welcome.shared, major } });
+  const withMajor: WithMajor = async (major = welcome.shared.major, pooler = welcome.shared.pooler) => {
+    const text = await configText(machine, { ...welcome, shared: { ...welcome.shared, major, pooler } });
     await writeDurable(draft, text, { mode: 0o644 });
     return loadSidecarConfig(draft);
   };

@@ -1,8 +1,10 @@
 /** The first machine of a cluster, or of a shard, gets its data from a backup. */
-import { mkdirSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync } from "node:fs";
+import path from "node:path";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { accessFile, accessOfHba } from "@quorate/config/stock-hba.ts";
 import { withOrigin } from "../../backups/backup-origin.ts";
 import { type Filled, fillFirstNode } from "../../backups/origin.ts";
 import { say } from "../../report.ts";
@@ -23,6 +25,14 @@ export function restoreMachine(
     );
     // After an upgrade in place, the repository has backups of two versions.
     const into = await withMajor(used.major);
-    return fillFirstNode({ kind: "backup", source, found, check: false, say, cut }, into);
+    const filled = await fillFirstNode({ kind: "backup", source, found, check: false, say, cut }, into);
+    // Backups of release 0.3 and earlier lack the file.
+    const rules = path.join(nodePaths(config.dir).data, accessFile);
+    const access = existsSync(rules) ? accessOfHba(readFileSync(rules, "utf8")) : undefined;
+    if (access !== undefined && config.pooler.access === undefined) {
+      await withMajor(used.major, { ...config.pooler, access });
+      say('The gateways have the access rules from the time of the backup: see "pooler" in sidecar.json.');
+    }
+    return filled;
   });
 }
