@@ -2,12 +2,16 @@
 
 import { lstatSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
-import { freePort, messageOf, runAsPostgres } from "@quorate/common";
+import { freePort, messageOf, poll, runAsPostgres } from "@quorate/common";
+import { Ticker } from "@quorate/common/ticker.ts";
 import { replaceConfiguration } from "@quorate/control/adopt/conversion.ts";
+import { SlotCopies } from "@quorate/control/adopt/slots.ts";
+import { Sql } from "@quorate/control/adopt/sql.ts";
 import { StockDirectory } from "@quorate/control/leave/stock-directory.ts";
 import { checkSource } from "@quorate/control/providers/machines/adopt/first-node.ts";
-import { NewMachines, OldServer } from "@quorate/lab/machines/adoption.ts";
+import { NewMachines, OldServer, patience } from "@quorate/lab/machines/adoption.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
+import { StockServer } from "@quorate/lab/servers/stock-server.ts";
 import pg from "pg";
 import t from "tap";
 
@@ -48,6 +52,42 @@ await t.test("files with versions of columns are not given to an older minor", a
     t.equal(code, 1);
     t.match(output, /composite types.*quorate import/);
   }
+});
+
+await t.test("a standby gets a logical slot only if its consumer misses nothing", async (t) => {
+  const old = await OldServer.start(t, bin, { settings: ["wal_level = logical", "fsync = off"] });
+  const standby = await StockServer.prepare(t, bin);
+  await old.sql("create role postgres superuser login; create table events (n int)");
+  await old.sql("select pg_create_logical_replication_slot('reader', 'test_decoding')");
+  await standby.run("pg_basebackup", "-d", old.url(), "-D", standby.data, "-R", "-c", "fast", "--no-sync");
+  await standby.run("/usr/bin/touch", path.join(standby.data, "postgresql.conf"));
+  await standby.start("wal_level=logical", "hot_standby_feedback=on", `hba_file=${old.root}/access.conf`);
+  await old.sql("insert into events values (1)");
+  using from = new Sql(() => ({ host: old.root, port: old.port, user: "admin", database: "postgres" }));
+  using to = new Sql(() => standby.superuser("postgres"));
+  const slots = new SlotCopies(from, to, false);
+  const read = "select data from pg_logical_slot_get_changes('reader', null, null) where data ~ 'INSERT'";
+
+  await t.rejects(
+    slots.make([], 2_000),
+    { code: "loss_not_accepted", message: /slot reader/ },
+    "nobody reads",
+  );
+  t.same(await to.list("select slot_name from pg_replication_slots"), [], "nothing stays behind");
+
+  const consumer = new Ticker(200, () => old.sql(read));
+  consumer.start();
+  await slots.make().finally(() => consumer.stop());
+  await old.sql("insert into events values (2)");
+  await old.sql(read);
+  await old.sql("insert into events values (3)");
+  await slots.look();
+  from.end();
+  await old.stop();
+  await poll(async () => (await to.list("table events")).length === 3, { what: "the replay", ...patience });
+  await slots.settle();
+  await to.query("select pg_promote(true, 180)", [], patience.timeoutMs);
+  t.same(await to.list(read), ["table public.events: INSERT: n[integer]:3"], "exactly what was unread");
 });
 
 await t.test("a takeover ends the sessions of the old standbys", async (t) => {

@@ -123,7 +123,7 @@ await t.test("a running primary", async (t) => {
       /cache in shop/,
       /german has version 1\.0/,
       /pg_trgm 9\.9/,
-      /slots.*reader/,
+      /slot.*reader/,
     ]) {
       t.match(output, new RegExp(`^blocks .*${obstacle.source}`, "m"));
     }

@@ -37,7 +37,7 @@ export function addLeave(program: Command): void {
     )
     .option(
       "--accept-loss",
-      "go on although the directories of some voting nodes are missing (--from-nodes), or the archive can't be replayed to its end (--restored)",
+      "go on although unlogged rows or a logical slot would be lost, the directories of some voting nodes are missing (--from-nodes), or the archive can't be replayed to its end (--restored)",
     )
     .option("--dry-run", "make all checks, and change nothing")
     .addOption(jsonOption())
@@ -49,10 +49,8 @@ export function addLeave(program: Command): void {
         await run("leave --from-nodes", input);
       } else if (options.restored === true) {
         await run("leave --restored", input);
-      } else if ((options.access ?? options.acceptLoss) !== undefined) {
-        throw bad(
-          "a running standby has its pg_hba.conf and all commits: leave out --access and --accept-loss",
-        );
+      } else if (options.access !== undefined) {
+        throw bad("a running standby has its pg_hba.conf: leave out --access");
       } else {
         await run("leave", input);
       }

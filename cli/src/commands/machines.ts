@@ -114,7 +114,7 @@ function addFirstNode(node: Command): void {
     .addOption(sourcePasswordOption())
     .option(
       "--accept-loss",
-      "with --adopt: accept that unlogged tables arrive empty, and that a running primary's logical slots are lost",
+      "with --adopt: accept that unlogged tables arrive empty, and that a running primary's logical slots are lost if nobody reads them",
     )
     .option("--dry-run", "with --adopt: only check whether the source can be adopted")
     .action((options) => setUp(options, ({ init }) => init(options)));

@@ -103,6 +103,8 @@ t.test("a lost slot needs --accept-loss, and a directory keeps its slots", async
   t.same(summary(judgeLosses(withSlot, true, false)), ["blocks slots"]);
   t.same(summary(judgeLosses(withSlot, true, true)), ["warns slots"]);
   t.same(judgeLosses(withSlot, false, false), []);
+  const logicalSlots = [{ name: "reader", plugin: "pgoutput", isRead: true }];
+  t.same(judgeLosses({ ...facts, logicalSlots }, true, false), [], "a slot that is being read comes along");
 });
 
 t.test("only a superuser's schema counts as a closing, which the operator is told to undo", async (t) => {
@@ -261,7 +263,9 @@ t.test("the check warns if slots get a limit that they didn't have", async (t) =
   const logicalSlots = [{ name: "reader", plugin: "pgoutput" }];
   const judge = (change: Partial<Facts>) => summary(judgeSlotLimit({ ...facts, ...change }));
   t.same(judge({}), []);
-  t.same(judge({ settings: { max_slot_wal_keep_size: "-1" } }), ["warns slot_limit"]);
+  const settings = { max_slot_wal_keep_size: "-1" };
+  t.same(judge({ settings, logicalSlots }), []);
+  t.same(await carriedSettings(settings), settings, "the server's own limit comes along");
   t.same(judge({ logicalSlots }), ["warns slot_limit"]);
 });
 

@@ -44,11 +44,14 @@ const least: Readonly<Record<string, unknown>> = {
   max_worker_processes: 8,
 };
 
+/** The nodes have defaults for these, but the server's own value matters to its clients and to its slots' consumers. */
+const ofApplication = ["timezone", "max_slot_wal_keep_size"];
+
 async function isCarried(name: string, value: string): Promise<boolean> {
   if (Object.hasOwn(least, name)) {
     return Number(value) > Number(least[name]);
   }
-  const isNodesChoice = Object.hasOwn(defaultSettings, name) && name !== "timezone";
+  const isNodesChoice = Object.hasOwn(defaultSettings, name) && !ofApplication.includes(name);
   return (
     !isNodesChoice &&
     !ofOldServer.test(name) &&

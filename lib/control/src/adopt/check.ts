@@ -55,7 +55,7 @@ export async function check(
   const major = Math.floor(build.number / 10_000);
   const app = freeAppName(facts);
   const wanted = await carriedSettings({ ...defaultsInForce(facts), ...facts.settings });
-  const trial = await tryHere(facts, wanted, await postgresPrograms(major), !isRunning);
+  const trial = await tryHere(facts, wanted, await postgresPrograms(major));
   const rules = accessRules(facts.hba, [app, "quorate_monitor"]);
   const findings = [
     ...more,

@@ -68,7 +68,11 @@ export type Facts = {
   readonly isClosed: boolean;
   readonly roles: readonly Role[];
   readonly clients: readonly Client[];
-  readonly logicalSlots: readonly { readonly name: string; readonly plugin: string }[];
+  readonly logicalSlots: readonly {
+    readonly name: string;
+    readonly plugin: string;
+    readonly isRead?: boolean;
+  }[];
   /** Those that settings of roles and databases load. */
   readonly sessionLibraries: readonly string[];
   readonly subscriptions: readonly string[];
@@ -197,7 +201,8 @@ export async function readFacts(sql: Sql, given?: Readonly<Record<string, string
     roles: await sql.query(rolesSql),
     clients: given === undefined ? await sql.query(clientsSql) : [],
     logicalSlots: await sql.query(
-      "select slot_name as name, plugin from pg_replication_slots where plugin is not null and not temporary order by 1",
+      `select slot_name as name, plugin, active as "isRead" from pg_replication_slots
+       where plugin is not null and not temporary order by 1`,
     ),
     sessionLibraries: loaded.flatMap(libraryNames).filter((name) => name !== ""),
     subscriptions: await sql.list("select subname from pg_subscription where subenabled order by 1"),

@@ -169,11 +169,10 @@ export function judgeStandbyNames({ settings }: Facts): Finding[] {
 }
 
 export function judgeSlotLimit({ settings, logicalSlots }: Facts): Finding[] {
-  const limit = settings["max_slot_wal_keep_size"];
   return warns(
-    limit !== undefined || logicalSlots.length > 0,
+    settings["max_slot_wal_keep_size"] === undefined && logicalSlots.length > 0,
     "slot_limit",
-    `Its max_slot_wal_keep_size is ${limit ?? "-1"}, but the nodes choose a limit by the size of their disks, from 4 GB up. A consumer that falls further behind loses its slot.`,
+    "It doesn't set max_slot_wal_keep_size, so the nodes choose a limit by the size of their disks, from 4 GB up. A consumer that falls further behind loses its slot.",
     "To choose the limit yourself, add --set max_slot_wal_keep_size=SIZE.",
   );
 }
@@ -184,7 +183,7 @@ export function judgeLosses(facts: Facts, isRunning: boolean, acceptsLoss: boole
   const unlogged = facts.databases.flatMap(({ name, unlogged }) =>
     unlogged.map((each) => `${each} in ${name}`),
   );
-  const slots = facts.logicalSlots.map(({ name }) => name);
+  const slots = facts.logicalSlots.filter(({ isRead }) => isRead !== true).map(({ name }) => name);
   return [
     ...loses(
       unlogged.length > 0,
@@ -196,8 +195,8 @@ export function judgeLosses(facts: Facts, isRunning: boolean, acceptsLoss: boole
     ...loses(
       isRunning && slots.length > 0,
       "slots",
-      `These logical slots don't come along, so their consumers miss what they haven't read by the takeover: ${listed(slots)}.`,
-      "Drop them, and set their consumers up again on the new cluster.",
+      `A logical slot comes along only if its consumer reads during the takeover, and these have none connected: ${listed(slots)}.`,
+      "Start their consumers, or drop the slots.",
       ...accept,
     ),
     ...warns(

@@ -165,6 +165,8 @@ export class Standby {
     const settings = {
       primary_conninfo: `${conninfo} application_name=${this.#state.name}`,
       wal_receiver_create_temp_slot: "on",
+      // The copies of logical slots need this (slots.ts).
+      hot_standby_feedback: "on",
       wal_retrieve_retry_interval: "1s",
       // The other machines stop following a little earlier, and get the rest from this one.
       wal_keep_size: "1GB",
@@ -172,6 +174,10 @@ export class Standby {
     };
     await this.server.launch(settings, limits);
     await this.catchUp();
+    // Those of an earlier attempt to take over would keep WAL, and their originals may be gone.
+    await this.server.sql.query(
+      "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_type = 'logical'",
+    );
   }
 
   /** Returns when little is left to replay. */

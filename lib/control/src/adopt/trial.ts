@@ -127,12 +127,7 @@ const fitSql = `select default_version as own, default_version = $2 or exists (
     select from pg_extension_update_paths(name) where source = $2 and target = default_version and path is not null
   ) as fits from pg_available_extensions where name = $1`;
 
-async function judgeExtensions(
-  sql: Sql,
-  facts: Facts,
-  binDir: string,
-  keepsSlots: boolean,
-): Promise<Finding[]> {
+async function judgeExtensions(sql: Sql, facts: Facts, binDir: string): Promise<Finding[]> {
   const all = facts.databases.flatMap(({ name, extensions }) =>
     extensions.map((each) => ({ ...each, database: name })),
   );
@@ -152,7 +147,7 @@ async function judgeExtensions(
   const missing = [
     ...facts.databases.flatMap(({ libraries }) => libraries),
     ...facts.sessionLibraries,
-    ...(keepsSlots ? facts.logicalSlots.map(({ plugin }) => plugin) : []),
+    ...facts.logicalSlots.map(({ plugin }) => plugin),
   ].filter((name) => !hasLibrary(binDir, name));
   const text = `Functions, slots or settings of roles need libraries that this machine lacks: ${listed(missing)}.`;
   return [...findings, ...blocks(missing.length > 0, "library", text, `${byHand}, or drop what needs it.`)];
@@ -204,12 +199,7 @@ async function trySettings(sql: Sql, given: Texts, binDir: string, ofBundles: re
   return { settings, findings };
 }
 
-export async function tryHere(
-  facts: Facts,
-  given: Texts,
-  programs: string,
-  keepsSlots: boolean,
-): Promise<Trial> {
+export async function tryHere(facts: Facts, given: Texts, programs: string): Promise<Trial> {
   const { bundles, preloads, findings } = await getBundles(facts, given, programs);
   const scratch = await makePostgresTempDirectory("quorate-trial-");
   try {
@@ -240,13 +230,13 @@ export async function tryHere(
         ...preloadSettings.flatMap((name) => libraryNames(given[name])),
         ...facts.sessionLibraries,
         ...facts.databases.flatMap((each) => [...each.extensionLibraries, ...each.libraries]),
-        ...(keepsSlots ? facts.logicalSlots.map(({ plugin }) => plugin) : []),
+        ...facts.logicalSlots.map(({ plugin }) => plugin),
       ];
       const all = [
         ...judgeBuild(facts.build, await sql.row<Build>(buildSql)),
         ...(await judgeCollations(sql, facts)),
         ...findings,
-        ...(await judgeExtensions(sql, facts, binDir, keepsSlots)),
+        ...(await judgeExtensions(sql, facts, binDir)),
         ...(await judgeLoading(sql, libraries, binDir)),
         ...tried.findings,
       ];

@@ -10,11 +10,15 @@ import { randomUUID } from "node:crypto";
 import { rm } from "node:fs/promises";
 import { lsnOf } from "@quorate/backup/wal-archive.ts";
 import { messageOf, poll } from "@quorate/common";
-import type { LocalServer } from "@quorate/common/postgres/local-sql.ts";
+import { type LocalServer, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import { manage, type ReplyOf, type RequestOf } from "@quorate/proto/management.ts";
+import { SlotCopies } from "../adopt/slots.ts";
+import { Sql } from "../adopt/sql.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode, takeSightings } from "../deployment/observe.ts";
+import { lastingSocketIn } from "../deployment/superuser.ts";
 import { bad } from "../error-codes.ts";
+import { type Consent, confirmOnShards } from "../leader/consent.ts";
 import { done, say, warn } from "../report.ts";
 import { askStock, checkCatalogs, cleanCatalogs, removeUnusedPasswords } from "./catalogs.ts";
 import { refused, StockDirectory, type StockRequest } from "./stock-directory.ts";
@@ -219,12 +223,19 @@ async function stopNodes(
 }
 
 /** Stops the nodes, and notes that in the standby's directory. If either fails, the cluster continues. */
-async function release(nodes: Nodes, stock: StockDirectory, leader: ClusterNode | undefined): Promise<void> {
+async function release(
+  nodes: Nodes,
+  stock: StockDirectory,
+  leader: ClusterNode | undefined,
+  slots: SlotCopies | undefined,
+): Promise<void> {
   try {
     await stopNodes(nodes, serverIn(stock), leader);
+    await slots?.settle();
     await stock.write(releasedFile, "");
   } catch (error) {
     await rm(stock.file(releasedFile), { force: true });
+    await slots?.drop().catch(() => undefined);
     const outcome = await nodes.take("undo").then(
       () => "The cluster continues, and the standby was not promoted. Run the command again",
       (failure: unknown) =>
@@ -244,9 +255,12 @@ async function checkStillStopped(nodes: Nodes, stock: StockDirectory): Promise<v
   }
 }
 
+const sessionOn = ({ socketDirectory: host, port }: LocalServer): Sql =>
+  new Sql(() => ({ host, port, user: "postgres", database: "postgres", ssl: false, options: ownSession }));
+
 export async function cutOver(
   findCluster: () => Promise<Shard>,
-  request: StockRequest & { dryRun?: boolean | undefined },
+  request: StockRequest & Consent & { dryRun?: boolean | undefined },
 ) {
   const stock = new StockDirectory(request);
   const server = serverIn(stock);
@@ -261,10 +275,16 @@ export async function cutOver(
     nodes = new Nodes(cluster, await nextAttempt(stock, isDry));
     const before = await nodes.take("look");
     const isContinued = before.some(({ hasLeft }) => hasLeft) && !before.some(({ leads }) => leads);
+    await (isContinued || confirmOnShards([cluster], request));
     const leader = isContinued ? undefined : await catchUp(cluster, server);
-    beganMs = performance.now();
     if (!isDry) {
-      await release(nodes, stock, leader);
+      using primary = leader && sessionOn(await lastingSocketIn(cluster, leader));
+      using standby = sessionOn(server);
+      const slots = primary && new SlotCopies(primary, standby, request.acceptLoss === true);
+      await slots?.make();
+      primary?.end();
+      beganMs = performance.now();
+      await release(nodes, stock, leader, slots);
     }
   } else if (!(await isPrimary())) {
     nodes = new Nodes(await findCluster(), await nextAttempt(stock, isDry));

@@ -35,7 +35,7 @@ export const rows = {
   leave: row({
     isOnThisMachine: true,
     scope: "none",
-    input: { ...stock, dryRun: flag },
+    input: { ...stock, acceptLoss: flag, dryRun: flag },
     requires,
     run: async (target, input) =>
       (await import("../leave/cutover.ts")).cutOver(() => findUnsharded(target), input),

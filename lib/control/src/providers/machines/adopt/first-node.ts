@@ -2,6 +2,7 @@
 import { existsSync } from "node:fs";
 import path from "node:path";
 import { messageOf, poll, writeCheckedJson } from "@quorate/common";
+import { BundleStore } from "@quorate/config/bundles/store.ts";
 import { reopenSql } from "@quorate/config/cluster-record.ts";
 import { keyOf, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
@@ -13,6 +14,7 @@ import { addOwnObjects, checkNamesFree, finishFirst } from "../../../adopt/conve
 import { checkDirectory, takeDirectory } from "../../../adopt/directory.ts";
 import { findPrimary, findStandbys, namePrefix, type Primary, positionOf } from "../../../adopt/primary.ts";
 import { makePostgresDirectory } from "../../../adopt/private-server.ts";
+import { SlotCopies } from "../../../adopt/slots.ts";
 import { Standby } from "../../../adopt/standby.ts";
 import { storeBundles } from "../../../adopt/trial.ts";
 import { type State, Workspace } from "../../../adopt/workspace.ts";
@@ -112,6 +114,7 @@ async function gather(
   primary: Primary,
   standby: Standby,
   meeting: Meeting,
+  copySlots: () => Promise<void>,
 ) {
   await rehearseStart(request.machine.dir, request.systemd === true);
   if (request.tokens.length > 0) {
@@ -122,6 +125,7 @@ async function gather(
   say(`making a checkpoint on ${primary.address}`);
   await standby.checkpoint();
   await checkAgain(primary, request.acceptLoss === true);
+  await copySlots();
   await meeting.stopAll(await positionOf(primary));
   // The other machines may have taken minutes. What this one has replayed meanwhile would be written during the pause.
   await standby.checkpoint();
@@ -189,12 +193,15 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
     const { system } = await positionOf(primary);
     const backup = await offerBackups(config);
     const oldStandbys = await findStandbys(primary);
+    const slots = new SlotCopies(primary.sql, standby.server.sql, request.acceptLoss === true);
+    const store = new BundleStore(config.dir);
     await gather(
       request,
       welcome,
       primary,
       standby,
       held.use(new Meeting(request.tokens, { system, backup })),
+      () => slots.make(plan.bundles.map(({ sha256 }) => path.join(store.treeOf(sha256), "lib"))),
     );
     held.use(ignoreSignals());
     closing = standby;
@@ -207,6 +214,8 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
     ]);
     say(`This machine has every commit of ${primary.address}, up to ${lsn}.`);
     await checkNamesFree(standby.server.sql, config);
+    await slots.look();
+    await slots.settle();
     await workspace.forgetLogins();
     await promote(standby);
     await addOwnObjects(standby.server.sql, config);
