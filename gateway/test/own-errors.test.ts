@@ -260,6 +260,15 @@ t.test("a name that once meant ROLLBACK doesn't end a lost transaction by mistak
   t.equal(await ask(client, bind("", "s", ["1"]), execute(""), sync()), "08P01 E", "a Bind with values");
 });
 
+t.test("a Bind of COMMIT that the server has skipped doesn't end a lost transaction", async (t) => {
+  const { setting, client } = await connected(t);
+  await client.query("begin");
+  await ask(client, parse("s", "commit"), sync());
+  await ask(client, parse("s", "select"), bind("", "s"), sync());
+  await loseIdle(setting);
+  t.equal(await ask(client, execute(""), sync()), "25P02 E");
+});
+
 t.test("no transaction is chained to a lost one", async (t) => {
   for (const message of [query("rollback and chain"), extended("commit and chain")]) {
     const { setting, client } = await connected(t);

@@ -53,6 +53,8 @@ export interface Holder {
   undo(name: string, statement: Statement | undefined): void;
   /** Its statements were to be made under its own names, which the server has ignored. */
   notNamed(): void;
+  /** A Bind of this statement was not executed. */
+  notBound?(statement: Statement): void;
   /** An error has come in front of the Sync that the client has yet to send, or what it waits for is known. */
   wake(): void;
   /** ReadyForQuery has come; true holds it back, the client will be told later. */

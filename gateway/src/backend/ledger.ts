@@ -310,6 +310,16 @@ export class Ledger {
     }
   }
 
+  /** Whether an entry from `from` on binds this statement. */
+  binds(statement: Statement, from: number): boolean {
+    for (let index = from; index < this.#length; index++) {
+      if (this.kind(index) === owed.bind && this.statement(index) === statement) {
+        return true;
+      }
+    }
+    return false;
+  }
+
   /** Identifies the entry that is pushed next. */
   get nextPosition(): number {
     return this.#pushed + 1;

@@ -147,6 +147,8 @@ export function skipToSync(connection: Connection, isHidden = false): void {
       statements.notClosed(statement);
     } else if (kind === owed.nameHidden) {
       holder?.notNamed();
+    } else if (kind === owed.bind && statement?.facts.effects && !ledger.binds(statement, skipped)) {
+      holder?.notBound?.(statement);
     }
   }
   undoNames(connection, skipped, holder);

@@ -833,6 +833,10 @@ export class Branch implements Waiter {
     this.session.statements.set(name, statement);
   }
 
+  notBound(statement: Statement): void {
+    this.session.transaction?.notBound(statement);
+  }
+
   notNamed(): void {
     this.pinning.verbatimNoMore();
   }

@@ -95,6 +95,18 @@ export class Transaction {
     }
   }
 
+  /** The server has refused or skipped the Bind of this statement, so no Execute can have its effects. */
+  notBound(statement: Statement): void {
+    if (this.#unnamedPortal === statement) {
+      this.#unnamedPortal = undefined;
+    }
+    for (const [name, each] of this.#portals ?? []) {
+      if (each === statement) {
+        this.#portals?.delete(name);
+      }
+    }
+  }
+
   /** The server may skip the Close, so a statement whose effects we must follow stays known. */
   closePortal(name: string): void {
     if (this.#portals?.get(name)?.facts.effects === null) {
