@@ -157,7 +157,7 @@ export class Replay {
         this.#refusedBegins.delete(message.statement);
       }
     }
-    const commits = exchange.answers.some((line) => /^C (COMMIT|PREPARE TRANSACTION|CALL)/.test(line));
+    const commits = exchange.answers.some((line) => /^C (COMMIT|PREPARE TRANSACTION|ROLLBACK PREPARED|CALL)/.test(line));
     this.#requestHasCommitted = statusOf(exchange) === undefined && (this.#requestHasCommitted || commits);
     view.learn(exchange);
     if (view.status !== "E") {
