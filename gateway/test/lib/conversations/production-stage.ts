@@ -13,6 +13,7 @@ import { quorateBin, TestCluster } from "@quorate/lab/clusters/cluster.ts";
 import type { Random } from "@quorate/lab/random.ts";
 import type { Teardown } from "@quorate/lab/told.ts";
 import pg from "pg";
+import { persist } from "./play.ts";
 import { Relay } from "./relay.ts";
 import { poolOverrides, type Stage } from "./stage.ts";
 
@@ -55,6 +56,14 @@ async function interpose(relay: Relay, cluster: TestCluster, id: string): Promis
       renameSync(link, socket);
     }
   };
+}
+
+async function switchOver({ dir }: TestCluster, ready: () => Promise<void>): Promise<void> {
+  const command = promisify(execFile)(process.execPath, [quorateBin, "switchover", "--dir", dir]);
+  // The command takes a while to start. Its first line says that it hands the leadership over.
+  const outputs = [command.child.stdout, command.child.stderr] as Readable[];
+  await Promise.race([command, ...outputs.map((each) => once(each, "data"))]);
+  await Promise.all([ready(), command]);
 }
 
 /** `killShare`: the fraction of the leader changes that are kills. The others are switchovers. */
@@ -133,16 +142,8 @@ export async function startProductionStage(t: Teardown, random: Random, killShar
         await ready();
         killTree(cluster.postmasterPid(ids[leader] as string));
       } else {
-        const command = promisify(execFile)(process.execPath, [
-          quorateBin,
-          "switchover",
-          "--dir",
-          cluster.dir,
-        ]);
-        // The command takes a while to start. Its first line says that it hands the leadership over.
-        const outputs = [command.child.stdout, command.child.stderr] as Readable[];
-        await Promise.race([command, ...outputs.map((each) => once(each, "data"))]);
-        await Promise.all([ready(), command]);
+        // An overloaded cluster may give a switchover up, which is one more fault for the conversations.
+        await persist("a switchover", () => switchOver(cluster, ready));
       }
       await awaitTermAfter(before);
       return kills ? "kill" : "switchover";
