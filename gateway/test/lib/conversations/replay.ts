@@ -207,6 +207,10 @@ export class Replay {
     if (tagsOf(first) > 0) {
       this.#view.suppose(first.message, tagsOf(first));
     }
+    // The portal of a failed Execute can't be run again.
+    if (first.message.type === "E") {
+      this.#view.suppose(say.closePortal(first.message.portal ?? ""));
+    }
     this.#view.lose(status ?? "I");
     this.#causeOfLostBlock = status === "E" ? (this.#causeOfLostBlock ?? errorOf(first)) : undefined;
     this.#requestHasCommitted = false;
