@@ -228,7 +228,9 @@ export class Replay {
     const allowed = new Set<string>();
     let wasOpen = view.status !== "I";
     for (const [at, { message, batch }] of request.entries()) {
-      if (message.type === "B" && message.statement === "" && this.#unnamedMayBeGone) {
+      // PostgreSQL would have found no such statement, and skipped the rest.
+      const mayLack = message.statement === "" && this.#unnamedMayBeGone;
+      if ("BD".includes(message.type) && message.statement !== undefined && (mayLack || view.sqlOf(message) === undefined)) {
         allowed.add(view.status === "I" ? "I" : "E");
       }
       // PostgreSQL would have refused this name, and skipped the rest.
