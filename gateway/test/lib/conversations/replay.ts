@@ -157,7 +157,9 @@ export class Replay {
         this.#refusedBegins.delete(message.statement);
       }
     }
-    const commits = exchange.answers.some((line) => /^C (COMMIT|PREPARE TRANSACTION|ROLLBACK PREPARED|CALL)/.test(line));
+    const commits = exchange.answers.some((line) =>
+      /^C (COMMIT|PREPARE TRANSACTION|ROLLBACK PREPARED|CALL)/.test(line),
+    );
     this.#requestHasCommitted = statusOf(exchange) === undefined && (this.#requestHasCommitted || commits);
     view.learn(exchange);
     if (view.status !== "E") {
@@ -230,7 +232,11 @@ export class Replay {
     for (const [at, { message, batch }] of request.entries()) {
       // PostgreSQL would have found no such statement, and skipped the rest.
       const mayLack = message.statement === "" && this.#unnamedMayBeGone;
-      if ("BD".includes(message.type) && message.statement !== undefined && (mayLack || view.sqlOf(message) === undefined)) {
+      if (
+        "BD".includes(message.type) &&
+        message.statement !== undefined &&
+        (mayLack || view.sqlOf(message) === undefined)
+      ) {
         allowed.add(view.status === "I" ? "I" : "E");
       }
       // PostgreSQL would have refused this name, and skipped the rest.
