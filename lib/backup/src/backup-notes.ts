@@ -27,6 +27,8 @@ const verifiedSchema = z.object({
 const schemas = {
   /** Whose files were copied. */
   node: z.string(),
+  /** The release of PostgreSQL, such as "18.6", on the node that made it. */
+  postgres: z.string(),
   /** The nodes of the damaged backups directly before this one, oldest first. */
   damagedBefore: z.array(z.string()),
   badFiles: z.array(badFileSchema),

@@ -2,6 +2,7 @@
 import { join } from "node:path";
 import { libpqHost, messageOf, type PostgresOwner, run } from "@quorate/common";
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
+import { versionOfPrograms } from "@quorate/common/postgres/newer-minor.ts";
 import type { BackupConfig, BackupType } from "@quorate/config/backup-config.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -234,7 +235,12 @@ export function runBackup(
     const type = typeToMake(wanted.type, before);
     const node = wanted.from ?? work.config.node.id;
     const damagedBefore = damagedAttempts(before);
-    const notes = noteOptions({ node, ...(damagedBefore.length === 0 ? {} : { damagedBefore }) });
+    const postgres = await versionOfPrograms(work.config.postgres.binDir);
+    const notes = noteOptions({
+      node,
+      ...(postgres && { postgres }),
+      ...(damagedBefore.length === 0 ? {} : { damagedBefore }),
+    });
     const place = other === "self" ? [] : otherNodeOptions(work.paths, other, wanted.fromLeader);
     const wait = `--archive-timeout=${archiveWaitSeconds(before)}`;
     const warnings = new PageWarnings();

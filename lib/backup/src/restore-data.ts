@@ -2,7 +2,9 @@
 import { chmod, chown, mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { messageOf, type PlannedCopy, type PostgresOwner, withinRoom } from "@quorate/common";
+import { versionOfPrograms, whyNotOpenedAt } from "@quorate/common/postgres/newer-minor.ts";
 import type { BackupConfig } from "@quorate/config/backup-config.ts";
+import { programsVariable } from "@quorate/config/majors.ts";
 import { lifeFile } from "@quorate/config/node-paths.ts";
 import { type ReplayClient, type ReplayOptions, type ReplayTarget, replayArchive } from "./archive-replay.ts";
 import { replaceEndOfAutoConf, restoreHeading } from "./auto-conf.ts";
@@ -159,8 +161,34 @@ export function restoreData(options: RestoreDataOptions): Promise<"target" | "ar
   const bytes = source.plan.backup.databaseBytes + walSegments * defaultSegmentBytes;
   return withinRoom({ ...room, directory, bytes }, options.signal, async (signal) => {
     await restoreFiles({ ...options, signal });
-    return replayPlan({ ...options, signal }, work && ((client) => work(client, signal)));
+    const checkMinor = await minorGuard(options);
+    const end = await replayPlan({ ...options, signal }, work && ((client) => work(client, signal)));
+    // Only now, because a newer minor may have begun to write after the backup.
+    await checkMinor();
+    return end;
   });
+}
+
+/**
+ * Takes the backup's files before the replay, and returns a check that throws if these programs would damage the data.
+ * They add no harm if the same minor was already running on a newer one's data. A node's own copy was checked at its join.
+ */
+async function minorGuard({ binDir, data, source }: RestoreDataOptions): Promise<() => Promise<void>> {
+  const { backup, target } = source.plan;
+  const own = (await versionOfPrograms(binDir)) ?? "";
+  // Before the replay, a database that was created during the backup may lack files.
+  const wasNewer = async () => (await whyNotOpenedAt(data, own).catch(() => undefined)) !== undefined;
+  const isAllowed = target.kind === "standby" || (backup.postgres === own && (await wasNewer()));
+  return async () => {
+    const harm = isAllowed ? undefined : await whyNotOpenedAt(data, own);
+    if (harm !== undefined) {
+      throw backupErrors.error(
+        "nothing_to_restore",
+        `this machine can't restore backup ${backup.label}: ${harm}. Restore it with ${programsVariable(Number.parseInt(own, 10))} set to the bin directory of Quorate's build of that minor release or a later one (docs/install.md#a-new-minor). ` +
+          `If the cluster still runs on ${own}, "quorate backup now" makes a backup that ${own} can restore`,
+      );
+    }
+  };
 }
 
 const isEarlyEnd = (error: unknown): boolean =>
@@ -177,10 +205,15 @@ async function replayPlan(
     lastFetched = segment;
   };
   const onLsn = (lsn: string): void => options.onProgress({ kind: "replay", lsn });
+  let replayedLsn = "";
+  // A replay to a time is only the check below, and its result isn't kept.
+  const notePosition = async ({ query }: ReplayClient): Promise<void> => {
+    const [row] = await query("select pg_last_wal_replay_lsn()::text as lsn");
+    replayedLsn = String(row?.["lsn"]);
+  };
   const replay = (to: ReplayTarget, noLaterThan?: string): Promise<void> =>
-    // A replay to a time is only the check below, and its result isn't kept.
     replayFromArchive(
-      { ...options, work: to.kind === "time" ? undefined : work, onLsn, onLastFetched, noLaterThan },
+      { ...options, work: to.kind === "time" ? notePosition : work, onLsn, onLastFetched, noLaterThan },
       plan,
       listing,
       to,
@@ -203,20 +236,20 @@ async function replayPlan(
     await (target.kind === "name" || replay(target));
     return "target";
   }
-  const { lsn, isPassed, lastChecked } = await stopInArchive(options, target.time);
+  const { lsn, isPassed, lastChecked, stopBefore } = await stopInArchive(options, target.time);
   if (!isPassed && missing.length > 0) {
     throw backupErrors.error(
       "archive_gap",
       `the archive lacks ${missing[0]}, and the WAL before it doesn't reach ${target.time}: choose an earlier target, or one after a newer backup`,
     );
   }
-  // The search trusts that times rise. If a clock was set back, Postgres meets a later commit on the way, and stops.
+  // The search trusts that times rise. Where they don't, Postgres meets a later commit on the way, and stops.
   if (lastChecked !== undefined && (await reaches(target, lastChecked))) {
-    throw backupErrors.error(
-      "nothing_to_restore",
-      `the WAL has a commit that is dated after ${target.time}, and goes on with commits from before that moment. ` +
-        `Probably a leader's clock was set back. To get all of these commits, restore with --to-lsn ${lsn} --timeline ${plan.timeline}`,
-    );
+    const earlier = await stopBefore(replayedLsn);
+    // Postgres has replayed what that transaction did before its commit, such as a DROP DATABASE.
+    await restoreFiles(options);
+    await replay({ kind: "lsn", lsn: earlier });
+    return "target";
   }
   if (!(await reaches({ kind: "lsn", lsn }, plan.lastSegment))) {
     await replay({ kind: "latest" }, lastFetched); // no record follows the last commit

@@ -48,7 +48,7 @@ export type PlanInput = {
 export type RunningCluster = { readonly nowMs: number; readonly lsn: string };
 
 /** pgBackRest cuts its times to whole seconds, so an event may have been this much later than it says. */
-const timeResolutionMs = 1000;
+export const timeResolutionMs = 1000;
 
 /** In milliseconds, with a fraction; undefined: no time. */
 export function parseTime(text: string): number | undefined {

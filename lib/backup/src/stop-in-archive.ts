@@ -1,10 +1,11 @@
 /** Fetches the segments that stop-position.ts asks for. The backup's files must have been restored. */
 import { readFile, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { assert, parseMoment } from "@quorate/common";
+import { assert, formatMoment, parseMoment } from "@quorate/common";
 import { backupErrors } from "./error-codes.ts";
 import type { RestoreDataOptions } from "./restore-data.ts";
-import { findStop } from "./stop-position.ts";
+import { timeResolutionMs } from "./restore-plan.ts";
+import { findStop, hasClockJump } from "./stop-position.ts";
 import {
   defaultSegmentBytes,
   historyFileName,
@@ -24,6 +25,11 @@ export type ArchiveStop = {
    * replayed whole, unless the next is known to have such a commit. Undefined: the backup isn't consistent by its end.
    */
   readonly lastChecked: string | undefined;
+  /**
+   * Returns the position to stop at if PostgreSQL has found such a commit, after it had replayed up to `replayedLsn`.
+   * Throws if a clock was set back, so that the moment has occurred twice.
+   */
+  readonly stopBefore: (replayedLsn: string) => Promise<string>;
 };
 
 export async function stopInArchive(
@@ -51,14 +57,15 @@ export async function stopInArchive(
     .filter(({ name }) => numberOf(firstSegment) <= numberOf(name) && numberOf(name) <= numberOf(lastSegment))
     .sort((a, b) => a.archivedAtMs - b.archivedAtMs);
   const next = byTime.findLastIndex(({ archivedAtMs }) => archivedAtMs <= Number(micros) / 1_000) + 1;
-  const { lsn, isPassed, laterLsn, isSetBack } = await findStop({
+  const search = {
     micros,
-    guesses: [byTime[next], byTime[next - 1]].flatMap((each) => (each ? numberOf(each.name) : [])),
     first: numberOf(firstSegment),
     last: numberOf(lastSegment),
     minLsn,
-    read: (segment) => fetch(nameOf(segment)),
-  });
+    read: (segment: bigint) => fetch(nameOf(segment)),
+  };
+  const guesses = [byTime[next], byTime[next - 1]].flatMap((each) => (each ? numberOf(each.name) : []));
+  const { lsn, isPassed, laterLsn, isSetBack } = await findStop({ ...search, guesses });
   // pgBackRest notes the end of a backup in whole seconds.
   if (laterLsn !== undefined && laterLsn < minLsn) {
     throw backupErrors.error(
@@ -69,5 +76,22 @@ export async function stopInArchive(
   const segment = lsn / BigInt(defaultSegmentBytes);
   const isConsistent = segment > minLsn / BigInt(defaultSegmentBytes);
   const lastChecked = isSetBack ? nameOf(segment) : isConsistent ? nameOf(segment - 1n) : undefined;
-  return { lsn: lsnText(lsn), isPassed, lastChecked };
+  const stopBefore = async (replayedLsn: string): Promise<string> => {
+    const endLsn = lsnOf(replayedLsn);
+    const last = endLsn / BigInt(defaultSegmentBytes);
+    const earlier = await findStop({ ...search, endLsn, last: last < search.last ? last : search.last });
+    // The exact time of the earlier stop chooses that stop. It must not be so early that it leads to another backup.
+    const backupMicros = BigInt(backup.stoppedAtMs + timeResolutionMs) * 1_000n;
+    const exact = earlier.lastMicros > backupMicros ? earlier.lastMicros : backupMicros;
+    if (exact < micros && (await hasClockJump(search, endLsn, lsn))) {
+      throw backupErrors.error(
+        "nothing_to_restore",
+        `the WAL has a commit that is dated after ${time}, and goes on with commits from before that moment. ` +
+          `Probably a leader's clock was set back. To stop before that commit, restore to the time "${formatMoment(exact)}". ` +
+          `A restore with --to-lsn ${lsnText(lsn)} --timeline ${timeline} goes further, but it includes commits that are dated after your target`,
+      );
+    }
+    return lsnText(earlier.lsn);
+  };
+  return { lsn: lsnText(lsn), isPassed, lastChecked, stopBefore };
 }

@@ -18,6 +18,8 @@ export type StopSearch = {
   readonly minLsn: bigint;
   /** The segments to read first. If a clock was wrong for a while, times don't rise, and a blind search may go astray. */
   readonly guesses?: readonly bigint[];
+  /** The records from this position on are ignored. */
+  readonly endLsn?: bigint;
   readonly read: (segment: bigint) => Promise<Buffer>;
 };
 
@@ -30,6 +32,8 @@ export type StopPosition = {
   readonly laterLsn: bigint | undefined;
   /** A transaction before `lsn` was seen that is dated after the moment, because a clock was set back since. */
   readonly isSetBack: boolean;
+  /** The latest time that was seen before `lsn`, or 0. */
+  readonly lastMicros: bigint;
 };
 
 const msOf = ({ micros }: TimedRecord): number => Number(micros / 1_000n);
@@ -43,38 +47,59 @@ const lastStepBack = (records: readonly TimedRecord[], micros: bigint): number =
     ),
   );
 
+async function recordsIn(
+  number: bigint,
+  { read, last, endLsn }: Pick<StopSearch, "read" | "last" | "endLsn">,
+): Promise<TimedRecord[]> {
+  const [segment, startLsn] = [await read(number), number * BigInt(defaultSegmentBytes)];
+  const alone = timedRecords(segment, startLsn);
+  const { records } =
+    alone.needsNext && number < last ? timedRecords(segment, startLsn, await read(number + 1n)) : alone;
+  return records.filter(({ lsn }) => endLsn === undefined || lsn < endLsn);
+}
+
+/**
+ * The WAL from `startLsn` to `endLsn` begins with a commit from after the moment, and ends with one from before it. This
+ * tells whether their times are further apart than those of concurrent commits can be. It reads at most a minute of WAL.
+ */
+export async function hasClockJump(search: StopSearch, startLsn: bigint, endLsn: bigint): Promise<boolean> {
+  const [bytes, momentMs] = [BigInt(defaultSegmentBytes), Number(search.micros / 1_000n)];
+  let latestMs = momentMs;
+  for (let number = startLsn / bytes; number <= endLsn / bytes && number <= search.last; number++) {
+    for (const record of (await recordsIn(number, { ...search, endLsn })).filter(
+      ({ lsn }) => lsn >= startLsn,
+    )) {
+      latestMs = Math.max(latestMs, msOf(record));
+      if (isStepBack(latestMs, Math.min(momentMs, msOf(record)))) {
+        return true;
+      }
+    }
+  }
+  return false;
+}
+
 /** It reads about log₂ of the segments, besides those in which no transaction ends. */
-export async function findStop({
-  micros,
-  first,
-  last,
-  minLsn,
-  guesses = [],
-  read,
-}: StopSearch): Promise<StopPosition> {
-  const recordsIn = async (number: bigint): Promise<TimedRecord[]> => {
-    const [segment, startLsn] = [await read(number), number * BigInt(defaultSegmentBytes)];
-    const { records, needsNext } = timedRecords(segment, startLsn);
-    return needsNext && number < last
-      ? timedRecords(segment, startLsn, await read(number + 1n)).records
-      : records;
-  };
+export async function findStop(search: StopSearch): Promise<StopPosition> {
+  const { micros, first, last, minLsn, guesses = [] } = search;
   const isLater = (record: TimedRecord): boolean => record.ends && record.micros > micros;
   let lsn = minLsn;
   let isPassed = false;
   let laterLsn: bigint | undefined;
   let isSetBack = false;
+  let lastMicros = 0n;
   for (let [low, high] = [first, last]; low <= high;) {
     const middle = guesses.find((each) => low <= each && each <= high) ?? (low + high) / 2n;
     let number = middle;
-    let records = await recordsIn(number);
+    let records = await recordsIn(number, search);
     while (records.length === 0 && number < high) {
-      records = await recordsIn(++number);
+      records = await recordsIn(++number, search);
     }
     const misdated = records.splice(0, lastStepBack(records, micros));
     isSetBack ||= misdated.some(isLater);
     const later = records.findIndex(isLater);
-    const before = records.slice(0, later < 0 ? undefined : later).findLast((each) => each.micros <= micros);
+    const earlier = records.slice(0, later < 0 ? undefined : later).filter((each) => each.micros <= micros);
+    const before = earlier.at(-1);
+    lastMicros = earlier.reduce((max, each) => (each.micros > max ? each.micros : max), lastMicros);
     isPassed ||= later >= 0;
     laterLsn = (misdated.find(isLater) ?? records[later])?.lsn ?? laterLsn;
     if (before === undefined) {
@@ -86,5 +111,5 @@ export async function findStop({
     lsn = before.lsn + 1n > lsn ? before.lsn + 1n : lsn;
     low = later < 0 ? number + 1n : high + 1n;
   }
-  return { lsn, isPassed, laterLsn, isSetBack };
+  return { lsn, isPassed, laterLsn, isSetBack, lastMicros };
 }

@@ -17,7 +17,8 @@ import { lookForRestore } from "../src/restore-data.ts";
 import { markSuperseded } from "../src/superseded.ts";
 
 test("a database whose name makes the manifest unreadable", async (t) => {
-  const server = await StockServer.prepare(t, await stockBin("patched"));
+  const binDir = await stockBin("patched");
+  const server = await StockServer.prepare(t, binDir);
   const { dir, data, port } = server;
   await server.run("initdb", "-D", data, "-U", "postgres", "-A", "trust", "--no-sync");
   writeFileSync(path.join(dir, "key"), "a key\n");
@@ -29,7 +30,7 @@ test("a database whose name makes the manifest unreadable", async (t) => {
   });
   const [host, stanza, owner] = ["127.0.0.1", "main", postgresUser()];
   const paths = backupPaths(dir, backup, host);
-  const config = { host, backup, node: { id: "n1" }, ports: { postgres: port } };
+  const config = { host, backup, node: { id: "n1" }, ports: { postgres: port }, postgres: { binDir } };
   prepareBackup({
     config,
     paths,
@@ -57,6 +58,7 @@ test("a database whose name makes the manifest unreadable", async (t) => {
 
   t.equal((await backUp()).problem, null);
   const [sound] = await listed();
+  t.match(sound?.postgres, /^\d+\.\d+$/, "it notes the minor that has made it");
   await server.column('create database "two\nlines"', "postgres");
   for (const title of ["a new backup", "its replacement"]) {
     const named = { code: "verify_failed", message: /rename the database "two\\nlines"/ };

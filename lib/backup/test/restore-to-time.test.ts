@@ -1,11 +1,11 @@
 // needs: postgres
 /** A restore to a moment, from the WAL of a real server. It has nothing that was done later, also not before its commit. */
-import { readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { appendFile } from "node:fs/promises";
 import path from "node:path";
-import { messageOf, postgresUser, runAsPostgres } from "@quorate/common";
+import { messageOf, parseMoment, postgresUser, runAsPostgres } from "@quorate/common";
 import { startPostgres } from "@quorate/lab/servers/plain.ts";
-import t from "tap";
+import t, { type Test } from "tap";
 import { ensurePostgres } from "../../../scripts/build-postgres.ts";
 import type { ReplayClient } from "../src/archive-replay.ts";
 import { crc32c } from "../src/control-file.ts";
@@ -14,7 +14,7 @@ import { findStop } from "../src/stop-position.ts";
 import { defaultSegmentBytes, lsnOf, segmentName, segmentNumber } from "../src/wal-archive.ts";
 import { EventReader, type WalEvent } from "../src/wal-events.ts";
 import { WalReader } from "../src/wal-records.ts";
-import { timedRecords } from "../src/wal-times.ts";
+import { microsUntil2000, timedRecords } from "../src/wal-times.ts";
 
 const server = await startPostgres({ wal_keep_size: "1GB", autovacuum: "off" });
 t.teardown(() => server.stop());
@@ -73,7 +73,7 @@ async function restoreTo(
       ? runAsPostgres("cp", ["-a", `${inside("backup")}/.`, data])
       : runAsPostgres(script, args);
   const plan = {
-    backup: { databaseBytes: 0, lsnStop },
+    backup: { label: "F", databaseBytes: 0, lsnStop, stoppedAtMs: 0 },
     timeline: 1,
     firstSegment: segmentName(1, first, defaultSegmentBytes),
     lastSegment: listed,
@@ -191,36 +191,61 @@ t.test("the times are those that pg_waldump shows, and the search finds each", a
   }
 });
 
-/** Dates the commits of a closed segment a day ahead, if `isChosen` takes their number within it. */
-function dateAhead(name: string, isChosen: (at: number) => boolean): void {
+/** Gives the commit with this number in a closed segment another time. */
+function redate(name: string, at: number, micros: bigint): void {
   const segment = readFileSync(path.join(wal, name));
   const startLsn = segmentNumber(name, defaultSegmentBytes) * BigInt(defaultSegmentBytes);
-  const { records } = timedRecords(segment, startLsn);
-  for (const { lsn } of records.filter((_, at) => isChosen(at))) {
-    const offset = Number(lsn - startLsn);
-    const record = segment.subarray(offset, offset + segment.readUInt32LE(offset));
-    record.writeBigInt64LE(record.readBigInt64LE(26) + 86_400_000_000n, 26);
-    record.writeUInt32LE(crc32c(Buffer.concat([record.subarray(24), record.subarray(0, 20)])), 20);
-  }
+  const offset = Number((timedRecords(segment, startLsn).records.at(at)?.lsn ?? 0n) - startLsn);
+  const record = segment.subarray(offset, offset + segment.readUInt32LE(offset));
+  record.writeBigInt64LE(micros - microsUntil2000, 26);
+  record.writeUInt32LE(crc32c(Buffer.concat([record.subarray(24), record.subarray(0, 20)])), 20);
   writeFileSync(path.join(wal, name), segment);
 }
 
+const microsOf = (time: string): bigint => parseMoment(time) ?? 0n;
+const hourMicros = 3_600_000_000n;
+const insert = (n: number): Promise<string> => server.sql(`insert into story values (${n})`);
+const lowest =
+  (t: Test, n: number) =>
+  async ({ query }: ReplayClient) =>
+    t.same(await query("select min(n) from public.story"), [{ min: n }]);
+
+t.test("swapped times across the end of a segment stop the restore before the later commit", async (t) => {
+  await insert(-2);
+  await server.sql("select setval('numbers', 77)");
+  const swapped = await closeSegment();
+  await insert(-3);
+  const moment = await now();
+  await insert(-4);
+  const listed = await closeSegment();
+  redate(swapped, -1, microsOf(moment) + 1n);
+  const work = async (client: ReplayClient) => {
+    await lowest(t, -2)(client);
+    t.same(await client.query("select last_value::int from public.numbers"), [{ last_value: 1 }]);
+  };
+  // The search begins with the later segment, and so it doesn't see the earlier one.
+  const segments = [{ name: listed, archivedAtMs: Date.now() }];
+  const restore: typeof restoreData = ({ source, ...options }) =>
+    restoreData({ ...options, source: { ...source, listing: { ...source.listing, segments } as never } });
+  t.equal(await restoreTo(moment, work, { listed, restore }), "target");
+});
+
 t.test(
-  "a commit that a wrong clock has dated ahead fails the restore, which names a position instead",
+  "a clock that was set back fails the restore, which names a time and a position instead",
   async (t) => {
-    for (const n of [-2, -3, -4]) {
-      await server.sql(`insert into story values (${n})`);
+    for (const n of [-5, -6, -7]) {
+      await insert(n);
     }
     const moment = await now();
-    await server.sql("insert into story values (-5)");
+    await insert(-8);
     const listed = await closeSegment();
-    dateAhead(listed, (at) => at === 1);
-    const lowest =
-      (n: number) =>
-      async ({ query }: ReplayClient) =>
-        t.same(await query("select min(n) from public.story"), [{ min: n }]);
-    const refusal = await restoreTo(moment, lowest(-4), { listed }).catch(messageOf);
-    t.match(refusal, /clock was set back.*--to-lsn \S+ --timeline 1/);
+    redate(listed, 1, microsOf(moment) + hourMicros);
+    redate(listed, 2, microsOf(moment) - hourMicros);
+    const refusal = await restoreTo(moment, lowest(t, -7), { listed }).catch(messageOf);
+    t.match(refusal, /clock was set back.*--to-lsn \S+ --timeline 1 .*includes commits that are dated after/);
+
+    const time = /to the time "(.*?)"/.exec(refusal)?.[1] ?? "";
+    t.equal(await restoreTo(time, lowest(t, -5), { listed }), "target");
 
     const lsn = /--to-lsn (\S+)/.exec(refusal)?.[1] ?? "";
     const restore: typeof restoreData = ({ source, ...options }) =>
@@ -228,6 +253,28 @@ t.test(
         ...options,
         source: { ...source, plan: { ...source.plan, target: { kind: "lsn", lsn } } },
       });
-    await restoreTo(moment, lowest(-4), { listed, restore });
+    await restoreTo(moment, lowest(t, -7), { listed, restore });
   },
 );
+
+t.test("an older minor restores a newer one's data only if it has been running on that data", async (t) => {
+  const major = Number.parseInt(await server.sql("show server_version"), 10);
+  const binDir = inside("older");
+  mkdirSync(binDir);
+  symlinkSync(path.join(bin, "pg_controldata"), path.join(binDir, "pg_controldata"));
+  const script = `[ "$1" = --version ] && exec echo 'postgres (PostgreSQL) ${major}.1'\nexec ${bin}/postgres "$@"`;
+  writeFileSync(path.join(binDir, "postgres"), `#!/bin/sh\n${script}\n`, { mode: 0o755 });
+  // This stands for the catalog of a database in which a newer minor has given columns versions.
+  mkdirSync(inside("backup/base/99"));
+  writeFileSync(inside("backup/base/99/pg_filenode.map"), Buffer.alloc(8));
+  writeFileSync(inside("backup/base/99/1249"), "pg_attver=1");
+  const madeBy = (postgres: string) => {
+    const restore: typeof restoreData = ({ source, ...options }) => {
+      const plan = { ...source.plan, backup: { ...source.plan.backup, postgres } };
+      return restoreData({ ...options, binDir, source: { ...source, plan } });
+    };
+    return restoreTo(beforeSetval, async () => undefined, { restore }).catch(messageOf);
+  };
+  t.match(await madeBy(`${major}.99`), /can't restore backup F: .*or later has written.*QUORATE_BIN_DIR/);
+  t.equal(await madeBy(`${major}.1`), "target");
+});

@@ -152,7 +152,7 @@ export const clusterRecordSchema = z.looseObject({
   /** Newest first. A list that can't be read must not cost the rest of the record. */
   jobs: z.array(jobSchema).catch([]).optional(),
   backup: recordedBackupSchema.optional(),
-  /** Names the repository whose key "quorate secret backup" has last printed. */
+  /** Names the repositories that "quorate secret backup" has last printed, one in each line. */
   savedBackupKey: z.string().optional(),
   /** It seals the passwords of imports (import-secrets.ts). */
   importKey: z.string().optional(),

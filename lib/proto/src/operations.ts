@@ -226,6 +226,8 @@ export const operations = {
   invite: [z.object({ wish: joinSpecSchema, replaces: text.optional() }), text],
   /** On the leader. */
   markNode: [z.object({ id: text, as: z.enum(["leaving", "staying", "gone"]) }), clusterRecordSchema],
+  /** On the leader of a restored cluster, for which an operator has chosen a policy. */
+  dropInheritedPolicy: [nothing, nothing],
   /** What a node got when it joined. It needs no leader. */
   welcome: [z.object({ id: text }), welcomeSchema],
   /** The data of a node that an operator has stopped. */

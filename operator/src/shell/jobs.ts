@@ -108,7 +108,8 @@ async function makeCopy(job: Job, { api, namespace, database }: Context): Promis
     const answer = await line?.perform({ name: "restore", input }, { timeoutMs: 600_000 });
     point = answer !== undefined && "backups" in answer ? answer : undefined;
   } catch (error) {
-    return failed(error);
+    // The error's advice is written for the command line.
+    return failed(messageOf(error).replaceAll("--from-backup", "spec.restore of a new Cluster"));
   }
   const missing = spec.shards === undefined ? "that it hadn't archived" : "after its newest restore point";
   const caveat = `${cluster} had no leader, so commits ${missing} are missing`;

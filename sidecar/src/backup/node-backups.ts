@@ -33,8 +33,12 @@ function startedWithArchive(data: string): boolean {
   }
 }
 
-const idOf = (backup: BackupConfig, cluster: string): string =>
+export const idOf = (backup: BackupConfig, cluster: string): string =>
   hash("sha256", repositoryPlace(backup, cluster)).slice(0, 16);
+
+/** Machines may mount one repository at different paths. Pods don't, and they move when their spec changes. */
+export const firstIdOf = (backup: BackupConfig, cluster: string, recorded: string | undefined) =>
+  process.env["QUORATE_POD"] === undefined ? recorded : idOf(backup, cluster);
 
 /** Merges the reports of all repositories into one. It is pure. */
 export function combinedReport(
@@ -73,9 +77,7 @@ export class NodeBackups {
       archives: () => startedWithArchive(paths.data),
       mayTest: () => this.#all.every((each) => each.report().running?.what !== "restore test"),
     };
-    // Machines may mount one repository at different paths. Pods don't, and they move when their spec changes.
-    const repositoryId =
-      process.env["QUORATE_POD"] === undefined ? readBackupCopy(dir)?.repositoryId : idOf(backup, cluster);
+    const repositoryId = firstIdOf(backup, cluster, readBackupCopy(dir)?.repositoryId);
     this.#first = new BackupService({ ...shared, repositoryId });
     this.#first.prepare();
     for (const role of otherRoles) {

@@ -3,15 +3,17 @@
  * so the sidecar restarts itself for new ones. Its Postgres continues.
  */
 import { randomBytes, randomUUID } from "node:crypto";
+import { existsSync } from "node:fs";
 import path from "node:path";
 import { installedRelease, messageOf, runningRelease } from "@quorate/common";
+import { secondOf } from "@quorate/config/backup-config.ts";
 import { readBackupCopy } from "@quorate/config/cluster-backup.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers, RequestOf } from "@quorate/proto/management.ts";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import { backupSecret } from "./handlers.ts";
-import type { NodeBackups } from "./node-backups.ts";
+import { firstIdOf, idOf, type NodeBackups } from "./node-backups.ts";
 import { peerAddresses } from "./peers.ts";
 import { clusterBackups, withFirstKey, withSettings } from "./recorded-settings.ts";
 import { checkRepository } from "./repository-check.ts";
@@ -61,23 +63,29 @@ export class SettingsFollower {
     this.#used = readBackupCopy(options.config.dir) ?? {};
   }
 
-  /** A move and a major upgrade each lead to backups that the file from before doesn't open. */
-  get #repositoryName(): string {
+  /** A move of either repository and a major upgrade each lead to backups that the file from before doesn't open. */
+  get #repositoryNames(): string[] {
     const { backup, cluster } = this.#options.config;
-    return `${backup?.stanza ?? cluster}/${this.#used.repositoryId ?? ""}`;
+    if (backup === undefined) {
+      return [];
+    }
+    const second = secondOf(backup);
+    const first = firstIdOf(backup, cluster, this.#used.repositoryId);
+    return [`${backup.stanza ?? cluster}/${first ?? ""}`, ...(second ? [idOf(second, cluster)] : [])];
   }
 
   /** Home's secret is for all shards. A repository in a local cluster's directory would be lost together with its key. */
   get isKeyUnsaved(): boolean {
     const { config, recordStore, isOfFleet = false } = this.#options;
     const { backup, cluster, dir } = config;
-    const { savedBackupKey, topology } = recordStore.record;
+    const { savedBackupKey = "", topology } = recordStore.record;
+    const above = (name: string): string => path.resolve(dir, "../..", name);
     return (
       typeof backup?.cipherKeyFile === "string" &&
-      backup.repository.path !== path.resolve(dir, "../../backup") &&
+      !(backup.repository.path === above("backup") && existsSync(above("cluster.json"))) &&
       !isOfFleet &&
       (topology?.shards[0]?.name ?? cluster) === cluster &&
-      savedBackupKey !== this.#repositoryName
+      this.#repositoryNames.some((name) => !savedBackupKey.split("\n").includes(name))
     );
   }
 
@@ -176,7 +184,7 @@ export class SettingsFollower {
       }),
       noteSavedKey: async () => {
         if (this.isKeyUnsaved) {
-          const savedBackupKey = this.#repositoryName;
+          const savedBackupKey = this.#repositoryNames.join("\n");
           await recordStore.change((stored) => ({ ...stored, record: { ...stored.record, savedBackupKey } }));
         }
         return {};

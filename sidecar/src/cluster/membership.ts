@@ -370,6 +370,13 @@ export class Membership implements Part {
     }
   }
 
+  async dropInheritedPolicy(): Promise<void> {
+    await this.#options.recordStore.change((stored) => ({
+      ...stored,
+      record: { ...stored.record, inheritedPolicy: undefined },
+    }));
+  }
+
   /** Admits the nodes that wait to join. Returns true when none is left. */
   async #admitNodes(status: NodeStatus): Promise<boolean> {
     const { recordStore, node } = this.#options;
@@ -388,10 +395,7 @@ export class Membership implements Part {
     // Otherwise a later join would undo an operator's return to the policy majority.
     const policy = ruleset?.intent?.policy ?? ruleset?.name ?? "majority";
     if (recordStore.record.inheritedPolicy !== undefined && policy !== "majority" && reasons.length === 0) {
-      await recordStore.change((stored) => ({
-        ...stored,
-        record: { ...stored.record, inheritedPolicy: undefined },
-      }));
+      await this.dropInheritedPolicy();
     }
     this.#joining = reasons;
     if (reasons.length === 0) {

@@ -432,6 +432,7 @@ function allHandlers(parts: OperationParts): CoreHandlers {
     invite: (request) => invite(parts, request),
     markNode: ({ id, as }) =>
       recordStore.change((stored) => ({ ...stored, record: markNode(stored.record, id, as) })),
+    dropInheritedPolicy: () => parts.membership.dropInheritedPolicy().then(done),
     async welcome({ id }) {
       const { record } = recordStore;
       const known = record.nodes.find((each) => each.id === id);

@@ -14,7 +14,11 @@ test("the outcome in a backup's event repeats neither its reason nor its duratio
   };
   const told: BackupEvent[] = [];
   const runner = new BackupRunner({
-    work: { pgbackrest, signal: new AbortController().signal } as never,
+    work: {
+      pgbackrest,
+      config: { postgres: { binDir: import.meta.dirname } },
+      signal: new AbortController().signal,
+    } as never,
     logger: createLogger({ name: "test", level: "silent" }),
     clock: Date.now,
     changed() {},

@@ -234,11 +234,14 @@ t.test("a key that nobody has saved is a warning and an alarm, again after each 
   t.match(follower().warnings, [/KEY OF THE BACKUPS.*"quorate secret backup"/]);
   t.match(await registry.metrics(), alarm);
   t.notOk(follower({ isOfFleet: true }).isKeyUnsaved);
-  const repository = { type: "posix", path: path.resolve(dir, "../../backup") };
-  t.notOk(
-    follower({ config: { ...config, backup: { ...config.backup, repository } } }).isKeyUnsaved,
-    "local",
-  );
+  const withBackup = (more: object) => ({ ...config, backup: { ...config.backup, ...more } });
+  const placed = (place: string) => ({ repository: { type: "posix", path: place } });
+  const nested = {
+    config: { ...withBackup(placed(path.join(dir, "backup"))), dir: path.join(dir, "nodes/n1") },
+  };
+  t.ok(follower(nested).isKeyUnsaved, "a machine whose paths look like those of a local cluster");
+  writeFileSync(path.join(dir, "cluster.json"), "{}");
+  t.notOk(follower(nested).isKeyUnsaved, "a local cluster");
 
   await follower().handlers.noteSavedKey({}, AbortSignal.abort());
   t.same(follower().warnings, []);
@@ -246,4 +249,17 @@ t.test("a key that nobody has saved is a warning and an alarm, again after each 
 
   await start(withSettings(config, undefined, accessTo("/new"), at("1")));
   t.ok(follower().isKeyUnsaved);
+
+  const save = (more: object) =>
+    follower({ config: withBackup(more) }).handlers.noteSavedKey({}, AbortSignal.abort());
+  const lacks = (more: object) => follower({ config: withBackup(more) }).isKeyUnsaved;
+  await save({});
+  t.ok(lacks({ second: placed("/a") }), "a second repository was added");
+  await save({ second: placed("/a") });
+  t.same([lacks({ second: placed("/a") }), lacks({ second: placed("/b") }), lacks({})], [false, true, false]);
+
+  process.env["QUORATE_POD"] = "{}";
+  t.teardown(() => void delete process.env["QUORATE_POD"]);
+  await save({});
+  t.same([lacks({}), lacks(placed("/moved"))], [false, true], "a pod's repository moves with its spec");
 });

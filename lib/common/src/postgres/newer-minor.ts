@@ -7,6 +7,13 @@ import { createReadStream } from "node:fs";
 import { glob, readFile } from "node:fs/promises";
 import { endianness } from "node:os";
 import path from "node:path";
+import { run } from "../run.ts";
+
+/** Such as "17.12". Null: they don't run. */
+export async function versionOfPrograms(binDir: string): Promise<string | null> {
+  const said = await run(path.join(binDir, "postgres"), ["--version"]).catch(() => undefined);
+  return /\(PostgreSQL\) (\S+)/.exec(said?.stdout ?? "")?.[1] ?? null;
+}
 
 /** For each major, the first minor that gives columns versions. */
 const borders: ReadonlyMap<number, number> = new Map([

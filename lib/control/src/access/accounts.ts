@@ -12,7 +12,7 @@ import pg from "pg";
 import type { Deployment, Shard } from "../deployment/deployment.ts";
 import { anyNode, askLeader, grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { formatAddress } from "../deployment/places.ts";
-import { everyShard, listedShards } from "../deployment/shard-set.ts";
+import { everyShard, listedShards, openShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { reporter, say, shellWord, warn } from "../report.ts";
@@ -167,11 +167,15 @@ export async function readSecret(
   const { secretOfShard, secretOfShards } = await import("../shards/secret.ts");
   const value = await (isForAllShards ? secretOfShards : secretOfShard)(cluster, former);
   if (former === undefined) {
+    // Each shard has its own record. One that didn't answer isn't in the output, so its finding stays.
+    const printed = [cluster.file.cluster, ...Object.keys(JSON.parse(value).shards ?? {})];
     // Any node can tell that there is nothing to note, so a suspended cluster sleeps on. Without a leader, the key is
     // printed all the same, because it is needed most then.
-    await manage(grpcAddress(await anyNode(cluster)), "noteSavedKey", {})
-      .catch(() => askLeader(cluster, "noteSavedKey", {}))
-      .catch(() => undefined);
+    const note = async (shard: Shard) =>
+      manage(grpcAddress(await anyNode(shard)), "noteSavedKey", {}).catch(() =>
+        askLeader(shard, "noteSavedKey", {}),
+      );
+    await Promise.allSettled((await openShards(cluster, printed)).map(note));
   }
   return { name, value };
 }

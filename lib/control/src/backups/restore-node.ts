@@ -13,7 +13,6 @@ import { newSystemIdentifier } from "@quorate/backup/control-file.ts";
 import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
 import { messageOf, run, syncDirectory } from "@quorate/common";
-import { getNewerMinor, whyNotOpenedAt } from "@quorate/common/postgres/newer-minor.ts";
 import {
   clusterRecordSchema,
   emptyRecord,
@@ -30,9 +29,7 @@ import { scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
 import { warnOfLostLogins } from "../access/copied-logins.ts";
 import { dropFormerSql } from "../access/former-roles.ts";
-import { cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
-import { versionOfPrograms } from "../upgrades/installation.ts";
 import { endPlainAlters } from "../workflows/copied-alters.ts";
 import type { BackupSource } from "./backup-source.ts";
 import { linkCheckedView, makeCheckedView, takeBundles } from "./copied-bundles.ts";
@@ -177,14 +174,6 @@ export async function restoreFirstNode({
       }
     },
   });
-  // Only now, because a newer minor may have begun to write after the backup.
-  const harm = await whyNotOpenedAt(unfinished, (await versionOfPrograms(into.postgres.binDir)) ?? "");
-  if (harm !== undefined) {
-    throw cliErrors.error(
-      "refused",
-      `this machine can't restore backup ${found.plan.backup.label}: ${harm}. ${getNewerMinor}`,
-    );
-  }
   if (endedAt === "archive") {
     warn(
       `The archive has no commit after the requested time, so all its commits were restored. Its last commit: ${lastCommit}. Later ones, if any, were never archived.`,

@@ -8,7 +8,7 @@ import { knownPolicies, parsePolicy } from "@quorate/config/policy-text.ts";
 import { cohortIds, dryRunCohortChange, type NodeId, nodeId, type Observation } from "@quorate/consensus";
 import { z } from "zod";
 import { type ClusterNode, type Deployment, findNode } from "../deployment/deployment.ts";
-import { answers } from "../deployment/observe.ts";
+import { answers, askLeader } from "../deployment/observe.ts";
 import type {
   MemberChange,
   NodeFactory,
@@ -267,4 +267,20 @@ export async function changePolicy(
 ): Promise<CohortPlan | undefined> {
   checkShardsAreSync(deployment, standbyInText(policy));
   return deployment.provider.changeNodes(deployment, (supply) => changeMembers(supply, { policy }, options));
+}
+
+/** An operator's choice also holds in a restored cluster, which would take its original's policy at a later join. */
+export async function choosePolicy(
+  deployment: Deployment,
+  policy: string,
+  options: ChangeOptions,
+): Promise<CohortPlan | undefined> {
+  const isInheriting =
+    options.dryRun !== true &&
+    (await askLeader(deployment, "record", {}).catch(() => undefined))?.inheritedPolicy !== undefined;
+  const plan = await changePolicy(deployment, policy, options);
+  if (isInheriting) {
+    await askLeader(deployment, "dropInheritedPolicy", {});
+  }
+  return plan;
 }

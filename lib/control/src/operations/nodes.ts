@@ -157,7 +157,7 @@ export const rows = {
     async run(cluster, input, target) {
       const change = async (how: { readonly dryRun?: boolean }) =>
         (await shards()).onEachShard(cluster, target, how, async (shard, options) =>
-          (await members()).changePolicy(shard, input.policy, options),
+          (await members()).choosePolicy(shard, input.policy, options),
         );
       await (await consent()).confirmPlan(cluster, target, input, () => change({ dryRun: true }));
       return planOrDone(input, change(input));

@@ -6,8 +6,9 @@
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { buildAddon, findOsUser, messageOf, needServers, run } from "@quorate/common";
+import { buildAddon, findOsUser, messageOf, needServers } from "@quorate/common";
 import { readableProgram } from "@quorate/common/drop-root.ts";
+import { versionOfPrograms } from "@quorate/common/postgres/newer-minor.ts";
 import { installedPrograms, programsVariable } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { chosenMajor } from "@quorate/config/programs/postgres/release.ts";
@@ -130,11 +131,7 @@ export async function postgresPrograms(major = chosenMajor()): Promise<string> {
   );
 }
 
-/** Such as "17.12". Null: they don't run. */
-export async function versionOfPrograms(binDir: string): Promise<string | null> {
-  const said = await run(path.join(binDir, "postgres"), ["--version"]).catch(() => undefined);
-  return /\(PostgreSQL\) (\S+)/.exec(said?.stdout ?? "")?.[1] ?? null;
-}
+export { versionOfPrograms };
 
 export async function majorOfPrograms(binDir: string): Promise<number | undefined> {
   return Number.parseInt((await versionOfPrograms(binDir)) ?? "", 10) || undefined;
