@@ -4,12 +4,15 @@ import { lstatSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { freePort, messageOf, poll, runAsPostgres } from "@quorate/common";
 import { Ticker } from "@quorate/common/ticker.ts";
+import { reopenSql } from "@quorate/config/cluster-record.ts";
+import { closePrimary } from "@quorate/control/adopt/closing.ts";
 import { replaceConfiguration } from "@quorate/control/adopt/conversion.ts";
+import type { Primary } from "@quorate/control/adopt/primary.ts";
 import { SlotCopies } from "@quorate/control/adopt/slots.ts";
 import { Sql } from "@quorate/control/adopt/sql.ts";
 import { StockDirectory } from "@quorate/control/leave/stock-directory.ts";
 import { checkSource } from "@quorate/control/providers/machines/adopt/first-node.ts";
-import { NewMachines, OldServer, patience } from "@quorate/lab/machines/adoption.ts";
+import { NewMachines, OldServer, patience, valuesOf } from "@quorate/lab/machines/adoption.ts";
 import { stockBin } from "@quorate/lab/servers/stock.ts";
 import { StockServer } from "@quorate/lab/servers/stock-server.ts";
 import pg from "pg";
@@ -75,9 +78,30 @@ await t.test("a standby gets a logical slot only if its consumer misses nothing"
   );
   t.same(await to.list("select slot_name from pg_replication_slots"), [], "nothing stays behind");
 
-  const consumer = new Ticker(200, () => old.sql(read));
+  // This consumer is connected, but confirms nothing.
+  const stuck = from.with({ replication: "database" });
+  const streaming = stuck.query("START_REPLICATION SLOT reader LOGICAL 0/0").catch(messageOf);
+  const senders = "from pg_replication_slots where slot_name = 'reader' and active";
+  await poll(async () => (await old.sql(`select 1 ${senders}`)).length > 0, { what: "it", ...patience });
+  await t.rejects(
+    new SlotCopies(from, to, true).make([], 2_000),
+    { code: "loss_not_accepted", message: /slot reader.*stop that consumer/ },
+    "a slot that is being read is never given up",
+  );
+  await old.sql(`select pg_terminate_backend(active_pid, ${patience.timeoutMs}) ${senders}`);
+  await streaming;
+  stuck.end();
+  await t.rejects(async () => slots.rehearse(500), { message: /slot reader/ }, "a dry run refuses, too");
+
+  await old.sql("select pg_create_logical_replication_slot('gone', 'test_decoding')");
+  const consumer = new Ticker(200, async () => {
+    await old.sql(read);
+    await old.sql("select pg_replication_slot_advance('gone', pg_current_wal_flush_lsn())");
+  });
   consumer.start();
+  await t.resolves(async () => slots.rehearse(), "a dry run with consumers that read");
   await slots.make().finally(() => consumer.stop());
+  await old.sql("select pg_drop_replication_slot('gone')");
   await old.sql("insert into events values (2)");
   await old.sql(read);
   await old.sql("insert into events values (3)");
@@ -88,6 +112,26 @@ await t.test("a standby gets a logical slot only if its consumer misses nothing"
   await slots.settle();
   await to.query("select pg_promote(true, 180)", [], patience.timeoutMs);
   t.same(await to.list(read), ["table public.events: INSERT: n[integer]:3"], "exactly what was unread");
+  t.same(
+    await to.list("select slot_name from pg_replication_slots"),
+    ["reader"],
+    "no copy lacks its original",
+  );
+});
+
+await t.test("a closed primary refuses the consumers of its slots", async (t) => {
+  const old = await OldServer.start(t, bin, { settings: ["wal_level = logical", "fsync = off"] });
+  await old.sql("create role feed login replication password 'feed'");
+  using sql = new Sql(() => ({ host: old.root, port: old.port, user: "admin", database: "postgres" }));
+  const logIn = (login: string, replication: string) =>
+    valuesOf(`${old.url(login)}?replication=${replication}`, "IDENTIFY_SYSTEM").then(() => "in", messageOf);
+  await closePrimary({ address: "old", sql } as Primary, "test");
+  t.match(await logIn("feed:feed", "database"), /not currently accepting/);
+  t.match(await logIn("admin:secret", "database"), /not currently accepting/, "also a superuser");
+  t.equal(await logIn("feed:feed", "true"), "in", "a standby");
+  await old.sql(`begin read write; ${reopenSql}; commit`);
+  t.same(await sql.list("select datname from pg_database where dathasloginevt"), [], "no trace remains");
+  t.equal(await logIn("feed:feed", "database"), "in", "after the reopening");
 });
 
 await t.test("a takeover ends the sessions of the old standbys", async (t) => {

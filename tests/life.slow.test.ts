@@ -63,7 +63,9 @@ function untilWritten(): Promise<unknown> {
 }
 
 /** The rows of the load that the slot "audit" has sent. Its consumer polls, and confirms only what it has got. */
-const audited = new Set<number>();
+const audited: number[] = [];
+/** How many it had sent at the end of each step. */
+const auditedBy: number[] = [];
 async function readAudit(): Promise<void> {
   const at = port;
   const [lsn] = await sql("select pg_current_wal_flush_lsn()::text", "feed", at);
@@ -73,7 +75,7 @@ async function readAudit(): Promise<void> {
     at,
   );
   for (const [, id] of changes.join().matchAll(/append_log: INSERT: id\[integer\]:(\d+)/g)) {
-    audited.add(Number(id));
+    audited.push(Number(id));
   }
   await sql(`select pg_replication_slot_advance('audit', '${lsn}')`, "feed", at);
 }
@@ -148,8 +150,13 @@ async function check(t: Test, name: string): Promise<void> {
       Number(await subscriber.sql(ticksSql)) >= Number(ticks),
   );
   await eventually(t, "the other slot has sent every row", async () =>
-    load.acks.every(({ id }) => audited.has(id)),
+    load.acks.every(({ id }) => audited.includes(id)),
   );
+  // A change of the server may repeat the last rows, but none from before the previous step.
+  const long = new Set(audited.slice(0, auditedBy.at(-2) ?? auditedBy[0] ?? 0));
+  const repeated = audited.slice(auditedBy.at(-1)).filter((id) => long.has(id));
+  t.same(repeated, [], "and no old row again");
+  auditedBy.push(audited.length);
   load.start();
 }
 
@@ -216,6 +223,10 @@ await step("adopt", async (t) => {
   await first.says(/the pause is over/);
   t.notMatch(first.output, /don't come along/);
   await moveTo(on.port(2));
+  const refusal = (url: string) => valuesOf(url, "select 'admitted'").then(String, messageOf);
+  t.match(await refusal(urlAt(old.port, "shop")), /too many connections/, "the old server is closed");
+  t.match(await refusal(urlAt(old.port, "report", "archive")), /not currently accepting/);
+  t.match(await refusal(`${urlAt(old.port, "feed")}?replication=database`), /not currently accepting/);
   await old.stop();
   await on.untilWhole();
   t.same(await sql("table cache"), []);

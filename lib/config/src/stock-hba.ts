@@ -44,17 +44,21 @@ export const asRuleName = (name: string): string =>
 /** The rules of a node's `accessFile`. Undefined: it had none, and admitted everybody. */
 export function accessOfHba(text: string): object[] | undefined {
   const lines = linesOfFile(text);
-  if (lines.every((line) => /^host(ssl)? all all all scram-sha-256$/.test(line))) {
+  if (lines.join() === "host all all all scram-sha-256") {
     return undefined;
   }
   const unquoted = (word: string): string => word.replace(/^(\+?)"(.*)"$/, "$1$2").replaceAll('""', '"');
   const names = (field = ""): string[] =>
     (field.match(/(?:"[^"]*"|[^",])+/g) ?? []).map(unquoted).map(asRuleName);
-  return lines.map((line) => {
-    const [type, database, user, address, method] = line.match(/(?:"[^"]*"|[^" ])+/g) ?? [];
+  const rules = lines.flatMap((line) => {
+    const [type, database, user, address = "", method] = line.match(/(?:"[^"]*"|[^" ])+/g) ?? [];
     const action = method === "reject" ? "reject" : "allow";
-    return { type, database: names(database), user: names(user), address: address?.toLowerCase(), action };
+    // An address such as ALL was the name of a host, and matched nobody.
+    return isAmbiguous(address)
+      ? []
+      : [{ type, database: names(database), user: names(user), address, action }];
   });
+  return rules.length > 0 ? rules : [{ action: "reject" }];
 }
 
 export const hbaOfNode = (config: SidecarConfig): string[] =>

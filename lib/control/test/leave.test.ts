@@ -44,7 +44,16 @@ t.test("the lines in a backup become rules again", async (t) => {
   ];
   t.same(hbaOfAccess(accessOfHba(`# A comment\n${lines.join("\n")}\n`), false), lines);
   t.match(accessOfHba('host ALL "a,*" all reject'), [{ database: ["/^ALL$"], user: ["/^a,\\*$"] }]);
-  t.equal(accessOfHba(hbaOfAccess(undefined, true).join()), undefined, "the default stays the default");
+  t.equal(accessOfHba(hbaOfAccess(undefined, false).join()), undefined, "the default stays the default");
+});
+
+t.test("a restore admits nobody whom the backup's rules kept out", async (t) => {
+  const restored = (...lines: string[]) => hbaOfAccess(accessOfHba(lines.join("\n")), false);
+  const [nobody, onlyTls] = ["host all all all reject", "hostssl all all all scram-sha-256"];
+  t.same(restored("# A comment"), [nobody], "no line");
+  t.same(restored(onlyTls), [onlyTls], "the demand for TLS");
+  t.same(restored("host all shop ALL scram-sha-256"), [nobody], "a host's name is no keyword");
+  t.same(restored("host all all SameNet scram-sha-256", onlyTls), [onlyTls]);
 });
 
 t.test("the stock server gets the cluster's settings, and none that name a node's files", async (t) => {

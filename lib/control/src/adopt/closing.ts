@@ -20,7 +20,27 @@ const replayMs = 5_000;
 const openSql =
   "select datname from pg_database where datallowconn and datconnlimit <> -2 and datname <> 'postgres'";
 
-/** Patroni and the way back need the database "postgres". So superusers can still log in there, and are read-only. */
+/** Refuses the logins to the database "postgres" for which the condition holds. */
+const refuseSql = (condition: string): string => `
+  create function ${closedSchema}.refuse() returns event_trigger language plpgsql set search_path = pg_catalog as $refuse$
+  begin
+    if ${condition} then
+      raise object_not_in_prerequisite_state using message = 'database "postgres" is not currently accepting connections';
+    end if;
+  end $refuse$;
+  create event trigger ${closedSchema} on login execute function ${closedSchema}.refuse();
+  alter event trigger ${closedSchema} enable always;`;
+
+/** PostgreSQL leaves this to the next login. On a standby, that attempt can make the login fail. */
+const forgetTriggerSql = `update pg_catalog.pg_database set dathasloginevt = false
+  where datname = 'postgres' and not exists (select from pg_catalog.pg_event_trigger where evtevent = 'login')`;
+
+/**
+ * Patroni and the way back need the database "postgres". So superusers can still log in there, and are read-only.
+ *
+ * The connection limit doesn't apply to WAL senders. A slot's consumer that came back would note positions beyond the
+ * takeover, and would later skip the new cluster's changes up to there. Physical standbys don't fire the trigger.
+ */
 const closeSql = (name: string): string => `do $close$
 declare
   undo text := '';
@@ -43,8 +63,10 @@ begin
     'alter database postgres reset default_transaction_read_only; ');
   alter database postgres connection limit 0;
   alter database postgres set default_transaction_read_only = on;
-  execute format('create procedure ${closedSchema}.reopen() language plpgsql set client_min_messages = warning as %L',
-    'begin ' || undo || 'drop schema ${closedSchema} cascade; end');
+  ${refuseSql("pg_backend_pid() in (select pid from pg_stat_replication)")}
+  execute format('create procedure ${closedSchema}.reopen() language plpgsql
+    set client_min_messages = warning set search_path = pg_catalog, pg_temp as %L',
+    'begin ' || undo || 'drop schema ${closedSchema} cascade; ' || ${quoteLiteral(forgetTriggerSql)} || '; end');
 end $close$`;
 
 /**
@@ -53,15 +75,10 @@ end $close$`;
  * disk, or leave pooled sessions behind that stay read-only.
  */
 export const closeCopySql: string = `do $close$ begin
-  if exists (${closedSchemaSql}) and not exists (select from pg_event_trigger where evtname = '${closedSchema}') then
-    create function ${closedSchema}.refuse() returns event_trigger language plpgsql set search_path = pg_catalog as $refuse$
-    begin
-      if not session_user ^@ 'quorate_'
-        and (current_setting('is_superuser') = 'off' or current_setting('quorate.report_settings', true) = 'on') then
-        raise object_not_in_prerequisite_state using message = 'database "postgres" is not currently accepting connections';
-      end if;
-    end $refuse$;
-    create event trigger ${closedSchema} on login execute function ${closedSchema}.refuse();
+  if exists (${closedSchemaSql}) then
+    drop function if exists ${closedSchema}.refuse cascade;
+    ${refuseSql(`not session_user ^@ 'quorate_'
+      and (current_setting('is_superuser') = 'off' or current_setting('quorate.report_settings', true) = 'on')`)}
   end if;
 end $close$`;
 

@@ -235,9 +235,12 @@ async function release(
     await stock.write(releasedFile, "");
   } catch (error) {
     await rm(stock.file(releasedFile), { force: true });
-    await slots?.drop().catch(() => undefined);
     const outcome = await nodes.take("undo").then(
-      () => "The cluster continues, and the standby was not promoted. Run the command again",
+      async () => {
+        // While the nodes stay stopped, the next command promotes the standby, and can't copy the slots again.
+        await slots?.drop().catch(() => undefined);
+        return "The cluster continues, and the standby was not promoted. Run the command again";
+      },
       (failure: unknown) =>
         `The standby was not promoted, but not all nodes could be started again: ${messageOf(failure)}`,
     );
@@ -277,10 +280,12 @@ export async function cutOver(
     const isContinued = before.some(({ hasLeft }) => hasLeft) && !before.some(({ leads }) => leads);
     await (isContinued || confirmOnShards([cluster], request));
     const leader = isContinued ? undefined : await catchUp(cluster, server);
-    if (!isDry) {
-      using primary = leader && sessionOn(await lastingSocketIn(cluster, leader));
-      using standby = sessionOn(server);
-      const slots = primary && new SlotCopies(primary, standby, request.acceptLoss === true);
+    using primary = leader && sessionOn(await lastingSocketIn(cluster, leader));
+    using standby = sessionOn(server);
+    const slots = primary && new SlotCopies(primary, standby, request.acceptLoss === true);
+    if (isDry) {
+      await slots?.rehearse();
+    } else {
       await slots?.make();
       primary?.end();
       beganMs = performance.now();

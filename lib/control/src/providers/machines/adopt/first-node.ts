@@ -203,6 +203,8 @@ async function adoptPrimary(request: AdoptRequest, workspace: Workspace): Promis
       held.use(new Meeting(request.tokens, { system, backup })),
       () => slots.make(plan.bundles.map(({ sha256 }) => path.join(store.treeOf(sha256), "lib"))),
     );
+    // The closing disconnects the consumers, so this is the last chance to see them.
+    await slots.look();
     held.use(ignoreSignals());
     closing = standby;
     say(`closing ${primary.address}: the pause begins`);
