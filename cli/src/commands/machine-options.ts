@@ -166,6 +166,9 @@ async function checkAdoption(source: string, options: MachineOptions): Promise<v
     options,
   );
   say("Nothing blocks the adoption.");
+  if (options.backup === undefined) {
+    say("The takeover also needs --backup with a place for backups, or --no-backup.");
+  }
   await reporter().event({ kind: "ready", result: { ok: true, major, settings, access } });
 }
 

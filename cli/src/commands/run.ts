@@ -23,6 +23,7 @@ export async function runAndPrint<Shown extends object | undefined>(
   } else if (result !== undefined) {
     await format?.(result, terminal.found);
   }
+  await terminal.finish();
   return result;
 }
 

@@ -48,6 +48,7 @@ export class Terminal implements Reporter {
   readonly hasScreen = process.stdout.isTTY === true;
   found: Found = { kind: "found", dir: "", isAllShards: false };
   readonly #json: boolean;
+  #afterResult: (() => Promise<unknown>) | undefined;
   #stream: Promise<(event: Event) => void> | undefined;
 
   constructor(json: boolean) {
@@ -61,6 +62,18 @@ export class Terminal implements Reporter {
 
   flush(): Promise<void> {
     return flushed(process.stdout);
+  }
+
+  afterResult(action: () => Promise<unknown>): void {
+    this.#afterResult = action;
+  }
+
+  /** The result has been printed. A failed write ends the process before this goes on. */
+  async finish(): Promise<void> {
+    if (this.#afterResult !== undefined) {
+      await this.flush();
+      await this.#afterResult();
+    }
   }
 
   event(event: Event): void | Promise<void> {

@@ -58,7 +58,7 @@ export function waitedInVain({ request }: Session, error: WireError): WireError 
     return lostAgain("in a query of the gateway");
   }
   const unknown = mayHaveWritten(unknownWriter);
-  return { ...unknown, message: `${unknown.message}, and the request was not repeated (${error.message})` };
+  return { ...unknown, message: `${unknown.message}, and no server could be had to repeat the request` };
 }
 
 /** `done` gets the name of what may have written, if there is such a thing; it isn't called if the server is lost. */

@@ -42,6 +42,8 @@ export interface Reporter {
   readonly ask?: ((question: string) => Promise<string>) | undefined;
   /** Writes what is buffered, before another program replaces this process. */
   flush?(): Promise<void>;
+  /** Runs this once the operation's result has been written, and not if that fails. */
+  afterResult?(action: () => Promise<unknown>): void;
   /** A person watches. */
   readonly hasScreen?: boolean;
 }
@@ -69,6 +71,16 @@ export const linesTo = (output: Pick<Console, "log" | "error">): Reporter => ({
 });
 
 export const reporter = (): Reporter => reports.getStore()?.reporter ?? outside;
+
+/** For what is true only when the caller has the result. */
+export async function afterResult(action: () => Promise<unknown>): Promise<void> {
+  const present = reporter();
+  if (present.afterResult === undefined) {
+    await action();
+  } else {
+    present.afterResult(AsyncLocalStorage.bind(action));
+  }
+}
 
 export function say(text: string): void {
   reports.getStore()?.steps.push(text.trim());

@@ -46,6 +46,16 @@ t.test("one secret backup notes the key as saved on each shard that it has print
   );
   const home = { file: { ...twins[0]?.file, shards }, twins };
   await reportingTo({ event: () => undefined }, () => readSecret(home as never, "backup", true));
+  t.same(noted.splice(0).sort(), ["s1", "s2"]);
+
+  const later: (() => Promise<unknown>)[] = [];
+  const printing = {
+    event: () => undefined,
+    afterResult: (action: () => Promise<unknown>) => void later.push(action),
+  };
+  await reportingTo(printing, () => readSecret(home as never, "backup", true));
+  t.same(noted, [], "the key isn't saved before it has been written");
+  await later[0]?.();
   t.same(noted.sort(), ["s1", "s2"]);
 });
 

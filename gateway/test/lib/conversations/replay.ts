@@ -47,6 +47,7 @@ export function claimOf(error: string | undefined): Claim | undefined {
     return "something";
   }
   const saysNothing =
+    code !== "08007" &&
     /Nothing (of the request )?was committed|was not executed|has committed nothing|No request was in flight|was rolled back/.test(
       error,
     );

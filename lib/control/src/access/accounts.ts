@@ -15,7 +15,7 @@ import { formatAddress } from "../deployment/places.ts";
 import { everyShard, listedShards, openShards } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
-import { reporter, say, shellWord, warn } from "../report.ts";
+import { afterResult, reporter, say, shellWord, warn } from "../report.ts";
 
 const withShards = () => import("../shards/accounts.ts");
 
@@ -175,7 +175,7 @@ export async function readSecret(
       manage(grpcAddress(await anyNode(shard)), "noteSavedKey", {}).catch(() =>
         askLeader(shard, "noteSavedKey", {}),
       );
-    await Promise.allSettled((await openShards(cluster, printed)).map(note));
+    await afterResult(async () => Promise.allSettled((await openShards(cluster, printed)).map(note)));
   }
   return { name, value };
 }

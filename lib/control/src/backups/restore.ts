@@ -143,6 +143,9 @@ export async function restoreOnMachines(original: Shard, word: string | undefine
   note(
     `Backup ${plan.backup} and up to ${plan.segments} segments of WAL lead to ${describe(target)}. Nothing is restored yet.`,
   );
+  if (target.kind === "name") {
+    note("Only the restore itself can tell whether the WAL has a point of that name. Otherwise it fails.");
+  }
   if (plan.abandoned === true) {
     note(abandonedNote(plan.timeline));
   }

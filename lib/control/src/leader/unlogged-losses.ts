@@ -7,6 +7,7 @@ import { withSocketOf } from "../deployment/superuser.ts";
 import { leaderAmong } from "../nodes/bring-up-step.ts";
 import { withSession } from "../nodes/cohort.ts";
 import { say } from "../report.ts";
+import { warnBeforeRestarts } from "./lacking-slots.ts";
 import { lossNotAccepted } from "./loss-not-accepted.ts";
 
 /** Tells whether the operation replaces or restarts this leader. */
@@ -52,6 +53,13 @@ export async function refuseLosses(shards: readonly Shard[], affects: Affects = 
     losses.push(...(await lossesOn(shard, affects)));
   }
   if (losses.length > 0) {
+    // The same consent gives up slots, so the operator must hear of them first.
+    for (const shard of shards) {
+      const ids = shard.file.nodes.map(({ id }) => id);
+      await withSession(shard, (session) => warnBeforeRestarts(session, ids), "as it is").catch(
+        () => undefined,
+      );
+    }
     throw lossNotAccepted(losses, "Use SET LOGGED or TRUNCATE … RESTART IDENTITY first");
   }
 }

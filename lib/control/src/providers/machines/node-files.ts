@@ -10,6 +10,7 @@ import {
   hostPort,
   makeDirectoryDurable,
   messageOf,
+  postgresUser,
   removeDurable,
   syncDirectory,
   takePidFile,
@@ -53,6 +54,8 @@ export type Machine = {
 
 const reachTimeoutMs = 5_000;
 const draftName = `${machineFiles.config}.new`;
+/** A restore gives these directories to PostgreSQL's user, who replays in them. */
+const ofReplay = ["data.new", "data.new.replay", "tablespaces"];
 /** Of an attempt that has failed, and of a new file system. */
 const harmless = new Set([
   "lost+found",
@@ -64,9 +67,7 @@ const harmless = new Set([
   "ca.pem",
   secretFiles.s3Authority,
   secretFiles.secondAuthority,
-  "data.new",
-  "data.new.replay",
-  "tablespaces",
+  ...ofReplay,
   "adoption",
   "bundles",
   draftName,
@@ -202,10 +203,11 @@ export async function inNewDirectory<T>(dir: string, work: () => Promise<T>): Pr
     chownSync(dir, 0, 0);
   }
   chmodSync(dir, 0o755);
-  for (const file of [...harmless]
-    .filter((name) => name !== "lost+found")
-    .map((name) => path.join(dir, name))) {
-    if ((lstatSync(file, { throwIfNoEntry: false })?.uid ?? process.getuid?.()) !== process.getuid?.()) {
+  for (const name of [...harmless].filter((each) => each !== "lost+found")) {
+    const file = path.join(dir, name);
+    const found = lstatSync(file, { throwIfNoEntry: false });
+    const isOfReplay = ofReplay.includes(name) && found?.isDirectory() && found.uid === postgresUser()?.uid;
+    if (found !== undefined && found.uid !== process.getuid?.() && !isOfReplay) {
       throw cliErrors.error("directory_in_use", `${file} belongs to another user: remove it`);
     }
   }
