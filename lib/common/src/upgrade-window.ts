@@ -1,4 +1,4 @@
-/** Which releases may run beside this one (docs/compatibility.md). Pure. */
+/** Which releases may run beside this one (docs/upgrade.md). Pure. */
 
 /**
  * The oldest release that may run in one cluster with this one, and the version of the SQL that its PostgreSQL brings.

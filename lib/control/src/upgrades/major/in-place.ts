@@ -1,4 +1,4 @@
-/** quorate cluster upgrade --major N --in-place (docs/upgrade-in-place.md) */
+/** quorate cluster upgrade --major N --in-place (docs/upgrade.md) */
 
 import { messageOf, poll } from "@quorate/common";
 import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
