@@ -207,9 +207,11 @@ const sleeps = (what: string) =>
 
 /** Waits until the second server answers this with `wanted`. */
 async function until(sql: string, wanted = "t"): Promise<void> {
-  while ((await second.sql(sql)) !== wanted) {
-    await new Promise((resolve) => setTimeout(resolve, 10));
-  }
+  await poll(async () => (await second.sql(sql)) === wanted, {
+    what: sql,
+    timeoutMs: 60_000,
+    intervalMs: 10,
+  });
 }
 const end = (what: string) =>
   second.sql(
@@ -286,7 +288,6 @@ t.test("what commits on its way is never made again", async (t) => {
   await second.sql(
     `create table steps (n int); create procedure many(n int) language plpgsql as $$ ${stepByStep.replace("N", "n")} $$`,
   );
-  const client = await login();
   const requests = {
     "CALL many": [wire.query("call many(3000)")],
     "DO many": [wire.query(`do /* many */ $$ ${stepByStep.replace("N", "3000")} $$`)],
@@ -299,15 +300,23 @@ t.test("what commits on its way is never made again", async (t) => {
   };
   for (const [name, request] of Object.entries(requests)) {
     await second.sql("truncate steps");
+    const client = await login();
     client.send(...request);
     await until("select count(*) > 2 from steps");
     await end("many");
     const answer = readable(await client.until(1));
     t.same(errorsOf(answer), ["08007"], `${name}: outcome unknown`);
-    t.equal(answer.at(-1), "Z I", "the session goes on");
+    t.equal(answer.at(-1), "Z I");
+    const last = errorsOf(readable(await client.until(1)));
+    t.same(
+      [last, client.closed],
+      [["57P01"], true],
+      "the session ends, as a setting may have been committed",
+    );
     t.equal(await second.sql("select count(*) - count(distinct n) from steps"), "0", "nothing is done twice");
   }
   await second.sql("truncate steps");
+  const client = await login();
   client.send(wire.query("call many(30)"));
   await until("select count(*) > 0 from steps");
   leaders.set({ ...at(second, 3), holding: true });
