@@ -507,15 +507,35 @@ t.test("a login without a password notices changed rights and login triggers", a
   t.equal(await value((await enter(names))[0], "show my.login"), "seen");
 });
 
+t.test("a login that no server has answered in time still gets the present defaults", async (t) => {
+  const { change, enter, same } = await pairs(t);
+  await change("create role hurried login");
+  const look = "select current_setting('search_path') || current_setting('timezone')";
+  const [occupant] = await enter({ user: "hurried" });
+  for (const defaults of ["set search_path = two", "set timezone = 'Asia/Tokyo'", "reset all"]) {
+    await same(await enter({ user: "hurried" }), look);
+    await occupant.query("begin");
+    await change(`alter role hurried ${defaults}`);
+    const late = await enter({ user: "hurried" });
+    await occupant.query("commit");
+    const answer = await late[0].query(look);
+    t.equal(answerOf(answer), await value(late[1], look), defaults);
+    const isTold = readable(answer).some((line) => line.startsWith("S TimeZone="));
+    t.equal(isTold, !defaults.includes("search_path"), "the client hears of a new time zone");
+  }
+});
+
 t.test("RESET returns to a startup parameter of Quorate at once", async (t) => {
   const { enter, same } = await pairs(t);
-  const look = "show quorate.read; show quorate.snapshot";
+  const look =
+    "show quorate.read; show quorate.snapshot; show quorate.max_staleness; show quorate.staleness_timeout";
+  const limits = "-c quorate.max_staleness=9s -c quorate.staleness_timeout=70";
   const [pair, other] = [
-    await enter({ options: "-c quorate.read=session -c quorate.snapshot=always" }),
+    await enter({ options: `-c quorate.read=session -c quorate.snapshot=always ${limits}` }),
     await enter(),
   ];
   for (const reset of [
-    "reset quorate.read; reset quorate.snapshot",
+    "reset quorate.read; reset quorate.snapshot; reset quorate.max_staleness",
     "reset all",
     "select run('reset all')",
   ]) {

@@ -193,6 +193,8 @@ is_reserved(const char *name)
 		"quorate.read",
 		"quorate.read_proof",
 		"quorate.read_timeout",
+		"quorate.max_staleness",
+		"quorate.staleness_timeout",
 		"quorate.snapshot",
 		"quorate.ordered_commits",
 		"quorate.push_down",

@@ -23,6 +23,7 @@ export class Account {
   #keysReadAtMs = Number.NEGATIVE_INFINITY;
   #identity: string | undefined;
   #defaults: string | undefined;
+  #mayHaveNewDefaults = false;
   #mayBeSuperuser = true;
   #clients = 0;
   #wasUsed = false;
@@ -79,8 +80,20 @@ export class Account {
     this.#defaults ??= defaults;
   }
 
-  /** A login has found this digest of what sessions begin with. Returns true if the pool's connections have another. */
-  takeDefaults(defaults: string): boolean {
+  /** No server has answered the last login in time. */
+  get mayHaveNewDefaults(): boolean {
+    return this.#mayHaveNewDefaults;
+  }
+
+  /**
+   * A login has found this digest of what sessions begin with, or none in time. Returns true if the pool's connections
+   * have another.
+   */
+  takeDefaults(defaults: string | undefined): boolean {
+    this.#mayHaveNewDefaults = defaults === undefined;
+    if (defaults === undefined) {
+      return false;
+    }
     const before = this.#defaults ?? defaults;
     this.#defaults = defaults;
     return before !== defaults;

@@ -18,6 +18,7 @@ export type MovedBaseline = {
 export class Baseline {
   #defaults: Settings | undefined;
   #placeholders: Settings;
+  #isConfirmed = true;
 
   constructor(moved?: MovedBaseline) {
     this.#defaults = moved?.defaults && settingsOf(moved.defaults);
@@ -34,14 +35,31 @@ export class Baseline {
     return this.#placeholders;
   }
 
+  /** False while its defaults may be older than its login (session/login-defaults.ts). */
+  get isConfirmed(): boolean {
+    return this.#isConfirmed;
+  }
+
+  /** These are the present defaults. Returns true if the session had others. */
+  confirm(defaults: Settings): boolean {
+    const differs = this.#defaults?.same(defaults) !== true;
+    this.#defaults = defaults;
+    this.#isConfirmed = true;
+    return differs;
+  }
+
   /** The session has used a server that has these. The first defaults stay. */
-  note(defaults: Settings | undefined, placeholders = noSettings): void {
-    this.#defaults ??= defaults;
+  note(defaults: Settings | undefined, placeholders = noSettings, isDoubtful = false): void {
+    if (this.#defaults === undefined && defaults !== undefined) {
+      this.#defaults = defaults;
+      this.#isConfirmed = !isDoubtful;
+    }
     this.#placeholders = union(this.#placeholders, placeholders);
   }
 
   get moved(): MovedBaseline {
-    return { defaults: this.#defaults?.values, placeholders: this.#placeholders.values };
+    const defaults = this.#isConfirmed ? this.#defaults?.values : undefined;
+    return { defaults, placeholders: this.#placeholders.values };
   }
 }
 

@@ -141,9 +141,9 @@ export class Handover {
 const startupOn = ({ state }: Connection, { startup }: Waiter): Settings =>
   state.takesStartup ? startup.forServer : startup.forLogin;
 
-/** A client that has none yet is logging in, and gets those of the server's own login. */
+/** A client that has no confirmed ones yet gets those of the server's own login. */
 const defaultsOn = ({ state, login }: Connection, { baseline }: Waiter): Settings | undefined =>
-  state.defaults && (baseline?.defaults ?? login.defaults);
+  state.defaults && ((baseline?.isConfirmed ? baseline.defaults : undefined) ?? login.defaults);
 
 const hasDefaults = (server: Connection, client: Waiter): boolean =>
   server.state.defaults?.same(defaultsOn(server, client) ?? noSettings) ?? true;
@@ -188,7 +188,7 @@ function startChange(server: Connection, client: Waiter): StartChange {
   return {
     sql: statements.join(";"),
     settings: reset.size === 0 ? state.settings : afterReset(state.settings, reset, startup),
-    mayChangeLevel: reset.has("quorate.read"),
+    mayChangeLevel: reset.has("quorate.read") || reset.has("quorate.max_staleness"),
   };
 }
 

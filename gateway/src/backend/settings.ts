@@ -55,7 +55,7 @@ const encoding = "client_encoding";
 
 /** Those of Quorate's own settings that extension/src/clients/startup.c takes. */
 const clientsChoice =
-  /^quorate\.(read|read_proof|read_timeout|snapshot|ordered_commits|push_down|gather_in_functions|staged_limit|block_timeout)$/;
+  /^quorate\.(read|read_proof|read_timeout|max_staleness|staleness_timeout|snapshot|ordered_commits|push_down|gather_in_functions|staged_limit|block_timeout)$/;
 
 function keyOf(values: ReadonlyMap<string, string>, wanted: (name: string) => boolean): string {
   const names = [...values.keys()].filter(wanted).sort();

@@ -16,7 +16,7 @@ export type UserEntry = {
   readonly oid: string;
   /** How often the role has lost a company login. Undefined: never. */
   readonly revocations?: string | undefined;
-  /** A digest of what its sessions in this database begin with. */
+  /** A digest of what its sessions in this database begin with. Undefined if the entry is an earlier answer. */
   readonly defaults?: string | undefined;
   readonly superuser: boolean;
   /** CONNECTION LIMIT; -1: none. */

@@ -20,7 +20,14 @@ export class Directory {
 
   /** `withMethod`: the gateway has company logins. Otherwise the server is spared that question. */
   find(user: string, database: string, done: Answer<UserEntry>, withMethod = false): void {
-    this.#lookups.find(`${user}\0${database}\0${withMethod}`, lookupSql(user, database, withMethod), done);
+    const askedAtMs = performance.now();
+    const sql = lookupSql(user, database, withMethod);
+    this.#lookups.find(`${user}\0${database}\0${withMethod}`, sql, (entry, error) => {
+      done(
+        entry !== undefined && entry.readAtMs < askedAtMs ? { ...entry, defaults: undefined } : entry,
+        error,
+      );
+    });
   }
 }
 

@@ -8,7 +8,7 @@ import { answerMs } from "../backend/lookups.ts";
 import type { Pool } from "../backend/pool.ts";
 import { ownDefaultsSql } from "../backend/probe.ts";
 
-/** `done` gets the digest, or undefined if no server answers in time: then the login continues with what is known. */
+/** `done` gets the digest, or undefined if no server answers in time (session/login-defaults.ts). */
 export function askDefaults(pool: Pool | undefined, done: (defaults: string | undefined) => void): void {
   const { takesStartup, loginTriggers } = pool?.known.traits ?? {};
   // With login triggers, each client gets a new connection anyway.

@@ -22,6 +22,7 @@ import { isGatewaysOwn } from "../stats/meter.ts";
 import type { Link } from "../transport/transport.ts";
 import { mustCatchUp, mustCatchUpAgain, needsAnotherTurn, readsCurrent } from "./catch-up.ts";
 import { isOfRest, tellOfLeftovers } from "./leftovers.ts";
+import { mustConfirmDefaults } from "./login-defaults.ts";
 import { look } from "./look.ts";
 import { isInDoubt, serverLost } from "./loss.ts";
 import { draining, leaving, looking, open, waiting } from "./phase.ts";
@@ -143,7 +144,9 @@ export class Branch implements Waiter {
   /** A session of REST serves one caller after another, so it follows the defaults as they change. */
   #noteBaseline(defaults: Settings | undefined, placeholders?: Settings): void {
     const { baseline, session } = this;
-    baseline.note(baseline.defaults ?? (isOfRest(session) ? undefined : defaults), placeholders);
+    const isDoubtful =
+      session.phase.kind === "greeting" && !this.#own && this.pool.account.mayHaveNewDefaults;
+    baseline.note(baseline.defaults ?? (isOfRest(session) ? undefined : defaults), placeholders, isDoubtful);
   }
 
   /** At once, or `granted` comes later. */
@@ -251,6 +254,9 @@ export class Branch implements Waiter {
 
   /** It has just got this connection. True: something must happen there before its request. */
   #mustWait(server: Connection): boolean {
+    if (mustConfirmDefaults(this, server)) {
+      return true;
+    }
     if (!server.reader) {
       return this.session.host.listeners.comesBack(this, server);
     }

@@ -83,8 +83,8 @@ function becomeCurrent(branch: Branch, server: Connection, isTied: boolean, othe
   });
 }
 
-/** Nothing of the request is on the follower: the leader gets it. */
-function askLeader(branch: Branch): void {
+/** Nothing of the request is on its server, so it waits for a connection of this pool. */
+export function askAgain(branch: Branch, pool: Pool): void {
   if (branch.server?.cancels.pending) {
     branch.swap("a request is being cancelled on it");
   }
@@ -93,7 +93,7 @@ function askLeader(branch: Branch): void {
   if (branch.gone) {
     branch.session.host.clientGone(branch.session);
   } else {
-    branch.acquire(branch.pool);
+    branch.acquire(pool);
   }
 }
 
@@ -102,14 +102,14 @@ export function mustCatchUp(branch: Branch, server: Connection): boolean {
   const { session, from: pool, seenLsn } = branch;
   if (readsCurrent(session)) {
     session.to(catchingUp);
-    becomeCurrent(branch, server, false, () => askLeader(branch));
+    becomeCurrent(branch, server, false, () => askAgain(branch, branch.pool));
     return true;
   }
   if (session.settings.level.kind !== "session" || seenLsn <= pool.target.appliedLsn) {
     return false;
   }
   session.to(catchingUp);
-  waitFor(server, pool, seenLsn, (isThere) => (isThere ? branch.goOn() : askLeader(branch)));
+  waitFor(server, pool, seenLsn, (isThere) => (isThere ? branch.goOn() : askAgain(branch, branch.pool)));
   return true;
 }
 

@@ -14,7 +14,7 @@ export type Phase =
   | { readonly kind: "greeting"; readonly keeps: true; readonly greeted: Greeted }
   /** It waits for a server connection. */
   | { readonly kind: "waiting"; readonly keeps: true }
-  /** The follower that it reads from has yet to replay what it has seen. */
+  /** Its follower has yet to replay what it has seen, or its server has yet to confirm the defaults of its login. */
   | { readonly kind: "catching up"; readonly keeps: true }
   /** The next message waits until everything before it has been answered. */
   | { readonly kind: "draining"; readonly keeps: true }

@@ -377,7 +377,9 @@ export class Acceptor implements LoginHost {
       return session;
     }
     this.#worker.pools.queries.outcomes.succeeded("login");
-    this.#followDefaults(request, proof?.entry.hasOtherOids ? undefined : proof?.entry.defaults);
+    if (proof !== undefined && !proof.entry.hasOtherOids) {
+      this.#followDefaults(request, proof.entry.defaults);
+    }
     if (request.replication !== undefined) {
       const spec = shards && feedSpecOf(request);
       return spec === undefined
@@ -389,7 +391,7 @@ export class Acceptor implements LoginHost {
 
   /** Settings of the role or the database, or its login triggers, may have changed past this worker. */
   #followDefaults(request: Startup, defaults: string | undefined): void {
-    if (defaults !== undefined && this.#poolOf(request)?.account.takeDefaults(defaults)) {
+    if (this.#poolOf(request)?.account.takeDefaults(defaults)) {
       for (const each of this.#worker.allPools) {
         each.defaultsChanged(request);
       }
