@@ -80,6 +80,7 @@ export class ClientView {
   #control(control: Control | undefined): void {
     if (control === "commits" || control === "rolls back") {
       this.status = "I";
+      this.#portals.clear();
     } else if (control === "begins" ? this.status === "I" : control !== undefined && this.status !== "I") {
       this.status = "T";
     }
