@@ -44,6 +44,7 @@ import { formatConninfo, type Peer, peerFields, tlsFields } from "./conninfo.ts"
 import { builtInRoles } from "./extensions/built-in-roles.ts";
 import type { LifeStore } from "./life-store.ts";
 import { writeOwnHba } from "./logins/login-files.ts";
+import { knownSection } from "./logins/port-guard.ts";
 import { leaderConfFile, pgHba, quorateConf, type Tuned, withInclude } from "./settings.ts";
 import {
   statisticsFile,
@@ -124,7 +125,6 @@ export class DataDirectory {
     await this.#put(main, withInclude(await readFile(main, "utf8")));
     await this.writeSettings(directory);
     await this.#put(join(directory, "pg_hba.conf"), pgHba(this.#config));
-    await this.#put(join(directory, accessFile), accessFileText(this.#config));
     if (existsSync(this.#paths.own)) {
       writeOwnHba(this.#config, this.#paths, this.#owner);
     }
@@ -133,6 +133,7 @@ export class DataDirectory {
   }
 
   async writeSettings(directory = this.#paths.data): Promise<void> {
+    await this.#put(join(directory, accessFile), accessFileText(this.#config, knownSection(this.#paths)));
     const tuned = await this.#tuned?.();
     await this.#put(join(directory, "quorate.conf"), quorateConf(this.#fresh(), this.#paths, tuned));
     // Postgres logs a missing include whenever a check reads its files, and each new line of its log starts the checks.

@@ -30,6 +30,7 @@ import { Inspector } from "./inspection/inspector.ts";
 import { JobService } from "./jobs/job-service.ts";
 import { DelayMarks } from "./leadership/delay-marks.ts";
 import { NodeSecrets } from "./logins/node-secrets.ts";
+import { knownSection } from "./logins/port-guard.ts";
 import { Materializer } from "./materializer/materializer.ts";
 import { SidecarMetrics } from "./metrics.ts";
 import type { NodeContext } from "./node-context.ts";
@@ -315,6 +316,7 @@ function poolerOf(
     workers: node.tuning.gatewayWorkers(),
     status,
     recorded: () => recordStore.record.nodes,
+    section: () => knownSection(paths, recordStore.record),
     rest: () => recordStore.record.rest,
     tracing: () => recordStore.record.tracing,
     logins: () => recordStore.record.logins,

@@ -188,7 +188,15 @@ export function sidecarHandlers(
       return node.status();
     },
 
-    watch: (request, subscription) => node.watchers.add(request, subscription),
+    watch(request, subscription) {
+      const { peer = "", signal } = subscription;
+      if (request.watcher.startsWith("gateway") && node.accessLines.guard.noteGateway(peer, signal)) {
+        node
+          .loadSettings()
+          .catch((error: unknown) => node.logger.warn({ err: error }, "can't admit a gateway"));
+      }
+      node.watchers.add(request, subscription);
+    },
     answer: (request) => node.watchers.answered(request),
   };
   return afterBegin(handlers, node.begun);

@@ -220,7 +220,7 @@ function addClusterOperations(cluster: Command): void {
     clusterCommand(
       cluster,
       "set",
-      "change PostgreSQL settings on every node, with a rolling restart if they need one",
+      "change settings of PostgreSQL or of the gateways on every node, with a rolling restart if they need one",
       "quorate cluster set work_mem=16MB",
     ),
   )

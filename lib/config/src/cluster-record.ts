@@ -156,6 +156,12 @@ export const clusterRecordSchema = z.looseObject({
   savedBackupKey: z.string().optional(),
   /** It seals the passwords of imports (import-secrets.ts). */
   importKey: z.string().optional(),
+  /** The settings of the nodes' own gateways (pooler-settings.ts). Their access rules also guard PostgreSQL's port. */
+  gateway: z.record(z.string(), z.unknown()).optional(),
+  /** The names by which clients reach the cluster. Each node's certificate has them. */
+  names: z.array(z.string()).optional(),
+  /** By machine and key, digests of the values in its sidecar.json that no longer count (gateway-section.ts). */
+  takenFromFiles: z.record(z.string(), z.record(z.string(), z.string())).optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */

@@ -32,10 +32,12 @@ import {
 } from "./backup-config.ts";
 import type { ClusterRecord } from "./cluster-record.ts";
 import { labelSchema, readSecret, sqlNameSchema } from "./config-file.ts";
+import { namesOf, type RecordedSection } from "./gateway-section.ts";
 import { localeSchema } from "./locale.ts";
 import { majorOfNode } from "./majors.ts";
 import { nodePaths } from "./node-paths.ts";
 import { resourceManagerIdSchema, resourceManagerLike } from "./resource-manager.ts";
+import { recordOnDisk } from "./shard-list.ts";
 import type { SidecarConfig } from "./sidecar-config.ts";
 
 /** Below the node's directory. */
@@ -101,8 +103,9 @@ export const sharedSchema = z.object({
   asOf: z.string().optional(),
   /** Sections of sidecar.json. */
   backup: section.optional(),
-  pooler: section.optional(),
   orchestrator: section.optional(),
+  /** PEER(0.4): Its machines have the gateways' settings in sidecar.json, and not in the record. */
+  pooler: section.optional(),
 });
 
 export type Shared = z.infer<typeof sharedSchema>;
@@ -148,8 +151,8 @@ export function authorityOf({ dir }: SidecarConfig): Authority {
   return settled({ cert: read(secretFiles.authority), key: read(secretFiles.authorityKey) });
 }
 
-export function sharedOf(config: SidecarConfig): Shared {
-  const { cluster, app, pooler, orchestrator } = config;
+export function sharedOf(config: SidecarConfig, { gateway }: RecordedSection = {}): Shared {
+  const { cluster, app, orchestrator } = config;
   const { cert, key } = authorityOf(config);
   const backup = config.backup && portableBackup(config.backup);
   const secrets: Secrets = { ...backup?.secrets, authority: cert, authorityKey: key };
@@ -167,7 +170,7 @@ export function sharedOf(config: SidecarConfig): Shared {
     app: { user: app.user, database: app.database },
     ...backup,
     secrets,
-    pooler,
+    pooler: gateway,
     orchestrator,
   };
 }
@@ -175,10 +178,13 @@ export function sharedOf(config: SidecarConfig): Shared {
 const certificateDays = 365;
 const renewBeforeMs = 120 * 86_400_000;
 
+const namesIn = ({ subjectAltName = "" }: X509Certificate): string[] =>
+  subjectAltName.split(", ").map((each) => usualHost(each.slice(each.indexOf(":") + 1)));
+
 /** It has these names, and needn't be renewed yet. */
 export function isCertificateGood(pem: string | Buffer, hosts: readonly string[], nowMs: number): boolean {
-  const { validFromDate, validToDate, subjectAltName = "" } = new X509Certificate(pem);
-  const named = subjectAltName.split(", ").map((each) => usualHost(each.slice(each.indexOf(":") + 1)));
+  const certificate = new X509Certificate(pem);
+  const [{ validFromDate, validToDate }, named] = [certificate, namesIn(certificate)];
   // One that isn't valid yet was made while the clock was ahead.
   const isValid = validFromDate.getTime() <= nowMs && validToDate.getTime() - nowMs > renewBeforeMs;
   return isValid && hosts.every((host) => named.includes(usualHost(host)));
@@ -200,7 +206,7 @@ function generationOfNode(config: SidecarConfig, authority: Authority, record?: 
 }
 
 /**
- * Makes the node's certificates that are missing, end soon, lack one of its names, or are of an earlier authority.
+ * Makes the node's certificates that are missing, end soon, have other names than they should, or are of an earlier authority.
  * Returns how many.
  */
 export async function renewCertificates(
@@ -218,7 +224,8 @@ export async function renewCertificates(
   const authority = authorityOf(config);
   const { id } = config.node;
   const own = generationOfNode(config, authority, record);
-  const hosts = [config.host, "localhost", "127.0.0.1", ...(config.machine?.names ?? [])];
+  const known = record !== undefined && record.version > 0 ? record : recordOnDisk(config);
+  const hosts = [...new Set([config.host, "localhost", "127.0.0.1", ...namesOf(config, known ?? {})])];
   const ofNode = (file: string, name: string, generation: number) => ({
     file,
     hosts,
@@ -249,7 +256,12 @@ export async function renewCertificates(
     const isOfAuthority =
       parseTrust(authority.cert).version === 0 ||
       (isSignedBy(certificate, signer) && chain.join() === each.chain.join());
-    return !isOfAuthority || holderOf(certificate.subject).generation !== each.generation;
+    const hasOtherName =
+      each.hosts.length > 0 &&
+      known?.names !== undefined &&
+      isSignedBy(certificate, signer) &&
+      namesIn(certificate).some((name) => !each.hosts.map(usualHost).includes(name));
+    return !isOfAuthority || hasOtherName || holderOf(certificate.subject).generation !== each.generation;
   });
   for (const { file, make } of due) {
     await writeDurable(at(file), await make());

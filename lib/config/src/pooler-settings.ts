@@ -1,4 +1,4 @@
-/** What an operator may say of a node's own gateway; the rest of its configuration follows from the sidecar's. Pure. */
+/** What an operator may say of the nodes' own gateways; the rest of their configuration follows from the sidecar's. Pure. */
 import { z } from "zod";
 import { gatewayConfigSchema } from "./gateway-config.ts";
 
@@ -22,8 +22,17 @@ const checked = gatewayConfigSchema
   })
   .partial();
 
-/** As it was written, without defaults: those are the gateway's. */
-export const poolerSettingsSchema = z.custom<z.input<typeof checked>>().superRefine((value, context) => {
+/** As they were written, without defaults: those are the gateway's. */
+export type PoolerSettings = z.input<typeof checked>;
+
+/** Like "pool" and "pool.size". */
+export const poolerPaths: readonly string[] = Object.entries(checked.shape).flatMap(([key, schema]) => {
+  const given = schema.unwrap();
+  const inner = given instanceof z.ZodPrefault ? Object.keys(given.unwrap().shape) : [];
+  return [key, ...inner.map((name) => `${key}.${name}`)];
+});
+
+export const poolerSettingsSchema = z.custom<PoolerSettings>().superRefine((value, context) => {
   const result = checked.safeParse(value);
   if (result.success) {
     return;

@@ -2,13 +2,15 @@
  * Where the shards are. The cluster's record says that (topology.ts), unless whoever supplies the nodes does: by `shards`
  * of sidecar.json, or by the file that its `shardsFile` names (docs/settings.md).
  */
+
 import { readFileSync, statSync } from "node:fs";
 import { formats, hostPort, messageOf, parseCheckedJson } from "@quorate/common";
 import { z } from "zod";
+import { clusterRecordSchema } from "./cluster-record.ts";
 import { labelSchema, parseConfigFile } from "./config-file.ts";
 import { nodePaths } from "./node-paths.ts";
 import { loadSidecarConfig, type SidecarConfig } from "./sidecar-config.ts";
-import { shardSidecarSchema, type Topology, topologySchema } from "./topology.ts";
+import { shardSidecarSchema, type Topology } from "./topology.ts";
 import { nodeDirOf, twinPlaces, twinStateSchema } from "./twin.ts";
 
 export type ShardPlace = NonNullable<SidecarConfig["shards"]>[number];
@@ -17,13 +19,18 @@ export const shardListSchema = z
   .array(z.object({ name: labelSchema, sidecars: z.array(shardSidecarSchema) }))
   .refine((all) => new Set(all.map(({ name }) => name)).size === all.length, "must differ in their names");
 
-const recordPartSchema = z.object({ topology: topologySchema.optional() });
+const recordPartSchema = clusterRecordSchema.pick({
+  topology: true,
+  gateway: true,
+  names: true,
+  takenFromFiles: true,
+});
 
-/** In the node's copy of the record. The sidecar reports a copy that can't be read, and gets a new one. */
-function recordedTopology({ dir }: SidecarConfig): Topology | undefined {
+/** Of the node's copy of the record. The sidecar reports a copy that can't be read, and gets a new one. */
+export function recordOnDisk({ dir }: SidecarConfig): z.infer<typeof recordPartSchema> | undefined {
   try {
     const read = parseCheckedJson(readFileSync(nodePaths(dir).record, "utf8"));
-    return read.kind === "ok" ? recordPartSchema.parse(read.value).topology : undefined;
+    return read.kind === "ok" ? recordPartSchema.parse(read.value) : undefined;
   } catch {
     return undefined;
   }
@@ -31,7 +38,7 @@ function recordedTopology({ dir }: SidecarConfig): Topology | undefined {
 
 /** A cluster may become one while its sidecars run. */
 export const isShard = (config: SidecarConfig): boolean =>
-  (config.shards ?? config.shardsFile ?? recordedTopology(config)) !== undefined;
+  (config.shards ?? config.shardsFile ?? recordOnDisk(config)?.topology) !== undefined;
 
 /** Those that have nodes. */
 export const placesIn = ({ shards }: Topology): ShardPlace[] =>
@@ -98,7 +105,7 @@ export class ShardList {
 
   #load(): readonly ShardPlace[] {
     if (this.#isRecord) {
-      const topology = recordedTopology(this.#config);
+      const topology = recordOnDisk(this.#config)?.topology;
       return topology === undefined ? this.#places : placesIn(topology);
     }
     return this.#config.shardsFile === undefined

@@ -35,7 +35,7 @@ export const sidecarConfigSchema = z.strictObject({
   host: z.string().min(1).default("127.0.0.1"),
   /** Where all its parts listen, if that isn't `host`: 0.0.0.0 for all IPv4 addresses of the machine, :: for all. */
   listen: z.string().min(1).optional(),
-  /** Of a node that `node init` or `node join` has made. `names`: more names for its certificate. */
+  /** Of a node that `node init` or `node join` has made. The cluster adds `names` to its public names. */
   machine: z
     .strictObject({ id: z.string().min(1), names: z.array(z.string().refine(isHostName)).default([]) })
     .optional(),
@@ -91,8 +91,8 @@ export const sidecarConfigSchema = z.strictObject({
   gateway: z
     .strictObject({ user: sqlNameSchema.default("quorate_gateway"), passwordFile: pathSchema })
     .optional(),
-  /** Settings of the node's own gateway, as in gateway.json. The sidecar sets its addresses. */
-  pooler: poolerSettingsSchema.default({}),
+  /** Settings of the gateway that the cluster takes over (docs/upgrade.md). Use `quorate cluster set` instead. */
+  pooler: poolerSettingsSchema.optional(),
   /** Connections of Postgres that gateways don't get: for operators, monitoring and direct connections. */
   connections: z
     .strictObject({ reserved: z.number().int().min(0).max(10_000).default(defaultReservedConnections) })

@@ -1,11 +1,14 @@
 /** A gateway's access rules as lines of pg_hba.conf, for a server that clients reach directly (docs/leave.md). Pure. */
+
 import { isIP } from "node:net";
+import type { z } from "zod";
 import { linesOfFile } from "./access-lines.ts";
 import { isLoopback } from "./config-file.ts";
 import { gatewayConfigSchema, isAmbiguous } from "./gateway-config.ts";
+import { gatewayOf, type RecordedSection } from "./gateway-section.ts";
 import type { SidecarConfig } from "./sidecar-config.ts";
 
-/** The sidecar keeps the lines in this file of the data directory, so that every copy and backup has them. */
+/** The sidecar keeps the lines in this file of the data directory, so that a stock server on a copy gets them. */
 export const accessFile = "quorate-access.conf";
 
 /** Whether a node's own gateway refuses clients without TLS. */
@@ -21,16 +24,23 @@ function word(name: string): string {
 const withMask = (address: string): string =>
   isIP(address) === 0 ? address : `${address}/${isIP(address) === 4 ? 32 : 128}`;
 
+export type AccessRule = NonNullable<z.infer<typeof gatewayConfigSchema>["access"]>[number];
+
 /** `access` is that setting of a gateway, as it was written. */
-export function hbaOfAccess(access: unknown, needsTls: boolean): string[] {
-  const rules = gatewayConfigSchema.shape.access.parse(access ?? [{ action: "allow" }]) ?? [];
+export const rulesOf = (access: unknown): AccessRule[] =>
+  gatewayConfigSchema.shape.access.parse(access ?? [{ action: "allow" }]) ?? [];
+
+export const hbaOfAccess = (access: unknown, needsTls: boolean): string[] =>
+  linesOfRules(rulesOf(access), needsTls, "scram-sha-256");
+
+export function linesOfRules(rules: readonly AccessRule[], needsTls: boolean, admission: string): string[] {
   return rules.flatMap(({ type, database, user, address, action }) => {
     const isOnlyTls = needsTls && action === "allow";
     if (isOnlyTls && type === "hostnossl") {
       return [];
     }
     const who = [database, user].map((names) => [names].flat().map(word).join());
-    const method = action === "allow" ? "scram-sha-256" : "reject";
+    const method = action === "allow" ? admission : "reject";
     return [address]
       .flat()
       .map((each) => [isOnlyTls ? "hostssl" : type, ...who, withMask(each), method].join(" "));
@@ -61,12 +71,12 @@ export function accessOfHba(text: string): object[] | undefined {
   return rules.length > 0 ? rules : [{ action: "reject" }];
 }
 
-export const hbaOfNode = (config: SidecarConfig): string[] =>
-  hbaOfAccess(config.pooler.access, clientsNeedTls(config));
+export const hbaOfNode = (config: SidecarConfig, record: RecordedSection): string[] =>
+  hbaOfAccess(gatewayOf(config, record).access, clientsNeedTls(config));
 
-export const accessFileText = (config: SidecarConfig): string =>
+export const accessFileText = (config: SidecarConfig, record: RecordedSection): string =>
   [
     "# Written by the sidecar: its gateway's access rules, as lines for pg_hba.conf.",
-    ...hbaOfNode(config),
+    ...hbaOfNode(config, record),
     "",
   ].join("\n");

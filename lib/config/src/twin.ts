@@ -119,3 +119,6 @@ export function twinConfig(config: SidecarConfig, { plan, binDir }: Omit<TwinSta
     ...(backup && { backup: { ...backup, ...tls, stanza: stanzaOf(config.cluster, plan) } }),
   };
 }
+
+/** A superuser that may log in over the network, for as long as the upgrade lasts. */
+export const upgradeRole = "quorate_upgrade";

@@ -12,6 +12,7 @@ import {
   sleepSettingsSchema,
 } from "@quorate/config/cluster-record.ts";
 import { labelSchema, portsSchema, sqlNameSchema } from "@quorate/config/config-file.ts";
+import { gatewayFileSchema } from "@quorate/config/gateway-section.ts";
 import { growthReportSchema } from "@quorate/config/growth.ts";
 import { importReportSchema, importSpecSchema } from "@quorate/config/import-spec.ts";
 import { jobChangeSchema, jobOutputSchema, jobsViewSchema } from "@quorate/config/jobs.ts";
@@ -43,6 +44,7 @@ import { trustOperations } from "./trust-operations.ts";
 const nothing = z.object({});
 const text = z.string();
 const texts = z.array(text);
+const gatewaySection = z.object({ gateway: z.record(z.string(), z.unknown()), names: texts });
 
 export const secretNames = ["app", "monitor", "monitoring", "authority", "backup"] as const;
 
@@ -166,6 +168,15 @@ export const operations = {
   tracing: [
     z.object({ settings: restSettingsSchema.optional() }),
     z.object({ settings: restSettingsSchema }),
+  ],
+  /** What this node's sidecar.json says of its gateway, after the node has got the record of this version. */
+  gatewayFile: [z.object({ version: z.number() }), gatewayFileSchema],
+  /** On the leader, which asks all nodes for that, and stores what they agree on. */
+  takeGatewayFiles: [nothing, nothing],
+  /** On the leader, if the values are still `from`. Those of `supersedes` no longer count on their machines. */
+  putGateway: [
+    z.object({ from: gatewaySection.optional(), to: gatewaySection, supersedes: z.array(gatewayFileSchema) }),
+    z.object({ version: z.number() }),
   ],
   /** On the leader. */
   logins: [nothing, openLoginsSchema],
@@ -412,6 +423,8 @@ export type Description = ReplyOf<"describe">;
 /** These only look, and a page repeats them. They don't keep a cluster awake, and are logged at the level debug. */
 export const observingOperations: ReadonlySet<string> = new Set<Operation>([
   "gateways",
+  "gatewayFile",
+  "takeGatewayFiles",
   "askGateway",
   "reportGrowth",
   "usage",
@@ -429,6 +442,8 @@ export const openOperations: ReadonlySet<Operation> = new Set([
   "describe",
   "record",
   "refreshRecord",
+  "gatewayFile",
+  "takeGatewayFiles",
   "fencedLog",
   "lacksSlot",
   "followerRoom",

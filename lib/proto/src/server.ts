@@ -40,6 +40,8 @@ export type Subscription = {
   readonly send: (status: t.NodeStatus) => void;
   readonly end: () => void;
   readonly signal: AbortSignal;
+  /** The watcher's address and port. */
+  readonly peer?: string;
 };
 
 export type SidecarHandlers = {
@@ -306,6 +308,7 @@ function serveWatch(call: ServerWritableStream<unknown, unknown>, handlers: Side
   });
   handlers.watch(request, {
     signal: abort.signal,
+    peer: call.getPeer(),
     send,
     end: () => {
       if (!abort.signal.aborted) {

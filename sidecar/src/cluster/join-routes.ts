@@ -68,7 +68,7 @@ async function welcomeFounder(
     return founding;
   };
   let founding = admitFounderTo(stored);
-  const shared = sharedOf(config);
+  const shared = sharedOf(config, stored.record);
   if (request.dryRun) {
     const { node, record, shared: own } = founderWelcome(founding, shared, Date.now());
     return {
@@ -134,7 +134,7 @@ export function joinRoutes(options: JoinOptions): Record<string, HttpRoute> {
       // The token is first checked against memory, so that a stranger causes no work for Postgres.
       const admitTo = (now: Stored): Stored => admit(now, request, Date.now(), workingNodes(status()));
       const planned = admitTo(stored).record;
-      const shared = sharedOf(config);
+      const shared = sharedOf(config, stored.record);
       const record = request.dryRun
         ? { ...planned, settings: {}, previousSettings: null }
         : await recordStore.change(admitTo);

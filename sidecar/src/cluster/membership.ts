@@ -30,6 +30,7 @@ import type { SettingsFollower } from "../backup/settings-follower.ts";
 import { LeadershipManager } from "../leadership/leadership-manager.ts";
 import type { NodeSecrets } from "../logins/node-secrets.ts";
 import type { Part } from "../part.ts";
+import { offerGatewayFile, tellShardsOfGateway } from "../pooler/recorded-gateway.ts";
 import { Recovery } from "../recovery/recovery.ts";
 import type { RemovalWatch } from "../recovery/removal-watch.ts";
 import { followsLeader, leadsWithQuorum } from "../roles.ts";
@@ -60,6 +61,7 @@ const pollMs = 1_000;
 /** Applications are waiting while adopted databases are closed. */
 const openingPollMs = 100;
 const refreshMs = 60_000;
+const offerMs = 10_000;
 /** The settings are loaded again at this interval, because the sizes of WAL follow the free space. */
 const resizeMs = 3_600_000;
 const renewMs = 3_600_000;
@@ -308,8 +310,28 @@ export class Membership implements Part {
       );
     }
     await this.#keepTrust(status);
+    await this.#shareGateway(status);
     await this.#reconcile("take the cluster's backup settings", [version], async () =>
       this.#options.backupSettings?.catchUp(),
+    );
+  }
+
+  async #shareGateway(status: NodeStatus): Promise<void> {
+    const { config, recordStore, node, otherShards } = this.#options;
+    if (node.sleep.isSuspended || this.#founding) {
+      return;
+    }
+    const situation = [recordStore.revision, status.state, status.leader];
+    await this.#reconcile(
+      "offer its gateway's settings",
+      [...situation, Math.floor(performance.now() / offerMs)],
+      () => offerGatewayFile(config, recordStore, status.leader),
+    );
+    const { shards, gateway, names } = recordStore.record;
+    const tells = this.#hasAuthority && shards && (gateway ?? names) && leadsWithQuorum(status);
+    const others = tells ? otherShards() : [];
+    await this.#reconcile("tell other shards the access rules", [...situation, JSON.stringify(others)], () =>
+      tellShardsOfGateway(config, recordStore, others),
     );
   }
 

@@ -45,6 +45,7 @@ import { tryLoginService } from "../logins/service-trial.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import { socketWarnings } from "../pooler/local-socket.ts";
 import type { Pooler } from "../pooler/pooler.ts";
+import { gatewayHandlers } from "../pooler/recorded-gateway.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
 import type { GrowthService } from "../shards/growth-service.ts";
 import type { ShardRole } from "../shards/shard-role.ts";
@@ -342,6 +343,8 @@ const notWithTwin = [
   "putSettings",
   "putRest",
   "putLogins",
+  "putGateway",
+  "takeGatewayFiles",
   "checkBackups",
   "putBackups",
   "noteSecret",
@@ -391,6 +394,7 @@ function allHandlers(parts: OperationParts): CoreHandlers {
     ...settingHandlers(parts),
     ...parts.secrets.handlers,
     ...loginHandlers(config, recordStore),
+    ...gatewayHandlers(config, recordStore),
     checkLogins: (lines) => node.accessLines.check(lines).then(done),
     tryLogins: tryLoginService,
     ...parts.inspector.handlers,
@@ -439,7 +443,7 @@ function allHandlers(parts: OperationParts): CoreHandlers {
       if (known === undefined) {
         throw refuse(`there is no node ${id}`);
       }
-      return { shared: sharedOf(ofMachine(config)), node: known, record };
+      return { shared: sharedOf(ofMachine(config), record), node: known, record };
     },
     ...topologyHandlers({ config, recordStore, status: () => node.status() }),
     loginKey: async () => loginKey(config),

@@ -148,7 +148,7 @@ function originOf({ record: { restore } }: Stored, shard: string, home: Shared):
  * `home` is what home's own machines get. The shard's backups go to the same repository, under a stanza of their own.
  */
 export function founderWelcome({ stored, shard, node }: Founding, home: Shared, nowMs: number): Welcome {
-  const { settings, topology, revokedCertificates, revokedLogins } = stored.record;
+  const { settings, topology, revokedCertificates, revokedLogins, gateway, names } = stored.record;
   const stanza = `${home.backup?.["stanza"] ?? home.cluster}-${shard}`;
   const recorded = stored.record.backup && backupOfShard(stored.record.backup, stanza);
   const backup = home.backup && { ...home.backup, stanza };
@@ -156,7 +156,7 @@ export function founderWelcome({ stored, shard, node }: Founding, home: Shared, 
   return {
     shared: { ...home, cluster: shard, backup },
     node,
-    record: { ...record, topology, revokedCertificates, revokedLogins, backup: recorded },
+    record: { ...record, topology, revokedCertificates, revokedLogins, gateway, names, backup: recorded },
     restores: originOf(stored, shard, home),
     founds: stored.invitations
       .filter((each) => each.shard === shard && each.usedBy === undefined && nowMs < each.expiresAtMs)

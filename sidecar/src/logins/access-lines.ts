@@ -1,12 +1,14 @@
 /**
  * An operator's lines for pg_hba.conf and pg_ident.conf on one node: tried before the cluster stores them, and written
- * before each start and reload of Postgres.
+ * before each start and reload of Postgres, together with the cluster's access rules.
  */
+
 import { existsSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { messageOf } from "@quorate/common";
 import { localQuery } from "@quorate/common/postgres/local-sql.ts";
 import { aboutLine, asRejection, methodOf, whyNotLines } from "@quorate/config/access-lines.ts";
+import { fileWarnings } from "@quorate/config/gateway-section.ts";
 import type { AccessLines } from "@quorate/config/logins-config.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { askProgram } from "../cluster/cluster-settings.ts";
@@ -14,6 +16,7 @@ import { refuse } from "../cluster/record-store.ts";
 import type { SidecarNodeOptions } from "../node-options.ts";
 import { putPrivateFile } from "../private-file.ts";
 import { linesFileOf, writeOwnHba } from "./login-files.ts";
+import { knownSection, PortGuard } from "./port-guard.ts";
 import { bindPasswordOf, linesOf } from "./recorded-logins.ts";
 
 type Options = Pick<SidecarNodeOptions, "config" | "paths" | "owner" | "settings">;
@@ -49,21 +52,24 @@ export class AccessLineFiles {
   readonly #options: Options;
   /** Returns the configuration with the programs of Postgres's next start. */
   readonly #fresh: () => SidecarConfig;
+  readonly guard: PortGuard;
   #problem: string | undefined;
   #trials: Promise<unknown> = Promise.resolve();
 
   constructor(options: Options, fresh: () => SidecarConfig) {
     this.#options = options;
     this.#fresh = fresh;
+    this.guard = new PortGuard(options.config, options.paths, options.owner);
   }
 
   /** `quorate status` shows these. */
   get warnings(): string[] {
-    const { config, settings } = this.#options;
+    const { config, paths, settings } = this.#options;
     const logins = settings?.record.logins;
     const lacksPassword = logins?.bindPassword !== undefined && bindPasswordOf(config, logins) === undefined;
     return [
       ...(this.#problem === undefined ? [] : [this.#problem]),
+      ...fileWarnings(config, knownSection(paths, settings?.record)),
       ...(lacksPassword ? [`it can't open the password for LDAP: run "quorate login ldap" again`] : []),
     ];
   }
@@ -71,12 +77,15 @@ export class AccessLineFiles {
   /** Never throws: nothing here may keep Postgres from starting. After a failure the last lines stay. */
   async write(): Promise<void> {
     this.#problem = await this.#write().catch(
-      (error: unknown) => `it can't write the lines of "quorate login rules": ${messageOf(error)}`,
+      (error: unknown) => `it can't write the rules for PostgreSQL's port: ${messageOf(error)}`,
     );
   }
 
   async #write(): Promise<string | undefined> {
     const { config, paths, owner, settings } = this.#options;
+    if (this.guard.keep(settings?.record)) {
+      writeOwnHba(config, paths, owner);
+    }
     const file = linesFileOf(paths);
     // A node that has lost its copy of the record keeps its lines until it has a new one.
     const isKnown = settings !== undefined && settings.record.version > 0;

@@ -10,12 +10,15 @@ import { readSecret } from "@quorate/config/config-file.ts";
 import { rotatingGroupOf } from "@quorate/config/former-role.ts";
 import { delegatePassword, delegateUser } from "@quorate/config/login-roles.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
+import { type Guard, portLines } from "@quorate/config/port-rules.ts";
 import { acceptedOf, readSecretState } from "@quorate/config/secret-rotation.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { upgradeRole } from "@quorate/config/twin.ts";
 import { passFileText } from "../conninfo.ts";
 import { asScript, builtInRights, ownVerifier } from "../extensions/built-in-roles.ts";
 import { putPrivateFile } from "../private-file.ts";
 import { controlUser, pgHba } from "../settings.ts";
+import { guardOf } from "./port-guard.ts";
 
 const usersOf = ({ app, monitor }: SidecarConfig): string[] => [app.user, ...(monitor ? [monitor.user] : [])];
 
@@ -24,9 +27,10 @@ export const linesFileOf = ({ own }: NodePaths): string => join(own, "hba-lines.
 
 /**
  * Repeats the network lines of pg_hba.conf for the roles whose password the extension checks. All logins of the
- * cluster's own roles are decided before the operator's `lines`.
+ * cluster's own roles are decided before the operator's `lines`. The access rules of `guard` come last, and never
+ * apply to the roles that the cluster's programs use.
  */
-export function ownHba(config: SidecarConfig, lines = ""): string {
+export function ownHba(config: SidecarConfig, lines = "", guard?: Guard): string {
   const { gateway } = config;
   const gateways = gateway ? [gateway.user, delegateUser] : [];
   // A group's members would get past the operator's lines.
@@ -35,12 +39,14 @@ export function ownHba(config: SidecarConfig, lines = ""): string {
       ? usersOf(config).map((user) => `+${rotatingGroupOf(user)}`)
       : [...usersOf(config).map((user) => `"${user}"`), "/^quorate_"];
   const checked = [...gateways, ...users].join();
+  const exempt = guard === undefined ? checked : [...gateways, upgradeRole].join();
+  const guarded = (only?: string[]): string[] => (guard === undefined ? [] : portLines(guard, "trust", only));
   const own = pgHba(config)
     .split("\n")
     .filter((line) => line.startsWith("host"))
     .map((line) => {
       const [type, database, user, address, method, ...options] = line.split(/ +/);
-      const [who, how] = method === "reject" ? [user, method] : [user === "all" ? checked : user, "trust"];
+      const [who, how] = method === "reject" ? [user, method] : [user === "all" ? exempt : user, "trust"];
       // The operator's lines may admit standbys. pg_hba.conf refuses all others afterwards.
       const isLastOfReplication = lines !== "" && database === "replication" && user === "all";
       const named = isLastOfReplication ? `postgres,${config.replication.user},${checked}` : who;
@@ -49,7 +55,9 @@ export function ownHba(config: SidecarConfig, lines = ""): string {
   return [
     '# Written by the sidecar. For each "trust" here, the extension demands a password by SCRAM.',
     ...own,
+    ...(lines === "" ? [] : [...guarded(usersOf(config)), ...guarded(["/^quorate_"])]),
     ...(lines === "" ? [] : [`host all ${checked} all reject`, '# From "quorate login rules":', lines]),
+    ...(guard ? ['# From "gateway.access":', "host replication all all reject", ...guarded()] : []),
     "include ../../data/pg_hba.conf",
     "",
   ].join("\n");
@@ -58,7 +66,7 @@ export function ownHba(config: SidecarConfig, lines = ""): string {
 export function writeOwnHba(config: SidecarConfig, paths: NodePaths, owner: PostgresOwner): void {
   const file = linesFileOf(paths);
   const lines = existsSync(file) ? readFileSync(file, "utf8").trim() : "";
-  putPrivateFile(join(paths.own, "hba.conf"), ownHba(config, lines), owner);
+  putPrivateFile(join(paths.own, "hba.conf"), ownHba(config, lines, guardOf(config, paths)), owner);
 }
 
 function delegateText({ cluster, gateway }: SidecarConfig): string {

@@ -4,7 +4,7 @@ import { splitHostPort } from "@quorate/common";
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
 import type { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
-import { poolerDrainMs } from "@quorate/config/pooler-settings.ts";
+import { type PoolerSettings, poolerDrainMs } from "@quorate/config/pooler-settings.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { clientsNeedTls } from "@quorate/config/stock-hba.ts";
@@ -58,15 +58,19 @@ function tlsOf(config: SidecarConfig): GatewayConfigInput["tls"] {
 }
 
 /** Paths are relative to the gateway's configuration file. */
-export function poolerConfig(config: SidecarConfig, sidecars: readonly SidecarAddress[]): GatewayConfigInput {
-  const { ports, gateway, tls, tokenFile, node, host, app, pooler, replication } = config;
+export function poolerConfig(
+  config: SidecarConfig,
+  sidecars: readonly SidecarAddress[],
+  settings: PoolerSettings = {},
+): GatewayConfigInput {
+  const { ports, gateway, tls, tokenFile, node, host, app, replication } = config;
   const { token, password, ca, cert, key } = poolerFiles;
   const clientTls = tlsOf(config);
   return {
     admin: { users: [], viewers: [app.user] },
     drainMs: poolerDrainMs,
     ...(clientTls === undefined ? {} : { tls: clientTls }),
-    ...pooler,
+    ...settings,
     home: node.id,
     localServer: { host, port: ports.postgres, socketDirectory: nodePaths(config.dir).own },
     zone: node.zone,

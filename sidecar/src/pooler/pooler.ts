@@ -24,8 +24,9 @@ import {
 import { Ticker } from "@quorate/common/ticker.ts";
 import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record.ts";
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
+import { gatewayOf, type RecordedSection } from "@quorate/config/gateway-section.ts";
 import { bindPasswordFile, gatewayLogins } from "@quorate/config/logins-config.ts";
-import { poolerDrainMs } from "@quorate/config/pooler-settings.ts";
+import { type PoolerSettings, poolerDrainMs } from "@quorate/config/pooler-settings.ts";
 import { jwksUrlOf, type RestSecrets, restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -64,6 +65,7 @@ export type PoolerOptions = {
   readonly workers?: number;
   readonly status: () => NodeStatus;
   readonly recorded: () => readonly RecordedNode[];
+  readonly section: () => RecordedSection;
   readonly rest: () => ClusterRecord["rest"];
   readonly tracing: () => ClusterRecord["tracing"];
   readonly logins?: () => ClusterRecord["logins"];
@@ -103,6 +105,9 @@ export class Pooler implements Part {
   #pidWithShards: number | undefined;
   #restIsUnusable = false;
   #logins: { recorded: object; file: string | undefined; section: object | undefined } | undefined;
+  #settings: { readonly section: RecordedSection; readonly value: PoolerSettings } | undefined;
+  /** What a gateway reads only at its start, as the last configuration has it. */
+  #startsWith: string | undefined;
   #nextId = 0;
   /** Until our gateway listens, the configuration has the `drainMs` that the one before it needs. */
   #slowTakeover: SlowTakeover | undefined;
@@ -126,7 +131,7 @@ export class Pooler implements Part {
   async start(): Promise<void> {
     const { logger, config } = this.#options;
     if (existsSync(this.#files.at("stays"))) {
-      this.#slowTakeover = slowTakeoverOf(this.#files, config.pooler.drainMs ?? poolerDrainMs);
+      this.#slowTakeover = slowTakeoverOf(this.#files, this.settings.drainMs ?? poolerDrainMs);
       rmSync(this.#files.at("stays"));
       this.#earlierPid = livePid(this.#files.at("pid"), this.#files.at("config"));
     } else {
@@ -164,11 +169,25 @@ export class Pooler implements Part {
     }
   }
 
+  recordChanged(): void {
+    if (this.#ticker.isStarted) {
+      this.#ticker.runIn(0);
+    }
+  }
+
+  /** Cached, because checking a thousand rules takes too long for each tick. */
+  get settings(): PoolerSettings {
+    const section = this.#options.section();
+    if (this.#settings?.section !== section) {
+      this.#settings = { section, value: gatewayOf(this.#options.config, section) };
+    }
+    return this.#settings.value;
+  }
+
   #reconfigure(): void {
-    const before = this.#upgrade?.systemIdentifier;
+    const before = this.#startsWith;
     const hasChanged = this.#poll();
-    // Another cluster needs another process.
-    if (before !== this.#upgrade?.systemIdentifier) {
+    if (before !== this.#startsWith) {
       this.#succeed();
     } else if (hasChanged) {
       this.#child.hangUp();
@@ -216,7 +235,7 @@ export class Pooler implements Part {
     const others = this.#options.shards();
     const wanted = {
       ...(this.workers > 1 && { workers: this.workers }),
-      ...poolerConfig(config, this.#sidecars),
+      ...poolerConfig(config, this.#sidecars, this.settings),
       ...(this.#slowTakeover && { drainMs: this.#slowTakeover.drainMs }),
       upgrade: this.#upgrade,
       shards: others && gatewayShardsOf(others),
@@ -224,6 +243,7 @@ export class Pooler implements Part {
       tracing,
       logins,
     };
+    this.#startsWith = [this.#upgrade?.systemIdentifier, this.workers, wanted.transport ?? "auto"].join();
     const text = `${JSON.stringify(wanted, undefined, 2)}\n`;
     const copied = this.#copySecrets();
     return this.#files.write(poolerFiles.config, text) || copied || hasNewSecrets || hasNewPassword;
@@ -280,7 +300,7 @@ export class Pooler implements Part {
   }
 
   get workers(): number {
-    return this.#options.config.pooler.workers ?? this.#options.workers ?? 1;
+    return this.settings.workers ?? this.#options.workers ?? 1;
   }
 
   get pid(): number | undefined {

@@ -65,7 +65,7 @@ async function sourcesOf({ file, config, node, settings, pooler }: SettingParts)
     ...from("a leader's log", limits, (name) => adopted.includes(name)),
     ...(pooler === undefined
       ? []
-      : from(config.pooler.workers === undefined ? "machine" : "sidecar.json", {
+      : from(pooler.settings.workers === undefined ? "machine" : "cluster set", {
           "pooler.workers": pooler.workers,
         })),
   ];

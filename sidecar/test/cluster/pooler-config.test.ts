@@ -64,10 +64,8 @@ t.test("what it is told is a configuration, with the operator's settings in it",
   });
   test.equal(given.tls, undefined);
   test.equal(given.runAs, undefined);
-  const changed = load({
-    pooler: { workers: 2, limits: { requestMs: 5_000 }, overrides: [{ user: "x", size: 1 }] },
-  });
-  test.match(gatewayConfigSchema.parse(poolerConfig(changed, sidecarsOf(changed, undefined))), {
+  const settings = { workers: 2, limits: { requestMs: 5_000 }, overrides: [{ user: "x", size: 1 }] };
+  test.match(gatewayConfigSchema.parse(poolerConfig(plain, sidecarsOf(plain, undefined), settings)), {
     workers: 2,
     limits: { requestMs: 5_000, clients: 20_000 },
     overrides: [{ user: "x", size: 1 }],

@@ -204,7 +204,7 @@ export async function issueOperator(
 export async function renewOnNodes(cluster: Shard, options: { days?: number; gatewayNames?: unknown }) {
   if ((options.days ?? options.gatewayNames) !== undefined) {
     throw bad(
-      "these nodes make their own certificates, for a year: put more names into machine.names of each sidecar.json",
+      'these nodes make their own certificates, for a year: give them more names with "quorate cluster set names=NAME,…"',
     );
   }
   const nodes = (await listedShards(cluster)).flatMap(({ file }) => file.nodes);

@@ -15,6 +15,7 @@ import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import pg from "pg";
 import { endPlainAlters } from "../workflows/copied-alters.ts";
+import { type CopiedSection, copyGatewaySection } from "./copied-gateway.ts";
 import type { Filled } from "./origin.ts";
 import { asOnlyShard, type Born, finishFirstNode, leaveOriginal } from "./restore-node.ts";
 
@@ -66,6 +67,7 @@ async function copyAndReplay(from: SidecarConfig, into: SidecarConfig, signal: A
   const { dataNew, log } = nodePaths(into.dir);
   const wal = path.join(into.dir, "wal.new");
   const end = await copyFiles(from, dataNew, wal, signal);
+  let section: CopiedSection = {};
   let settings: Settings = {};
   let born: Born | undefined;
   await replayArchive(
@@ -84,11 +86,17 @@ async function copyAndReplay(from: SidecarConfig, into: SidecarConfig, signal: A
       await endPlainAlters(client.query);
       born = await asOnlyShard(client, into.cluster);
       await forgetPasswords(client);
+      section = await copyGatewaySection(client, dataNew);
       settings = await leaveOriginal(client, into);
     },
   );
   await rm(wal, { recursive: true });
-  return { identity: await finishFirstNode(into, owner, born), settings, isOnlyShard: born !== undefined };
+  return {
+    identity: await finishFirstNode(into, owner, born),
+    settings,
+    section,
+    isOnlyShard: born !== undefined,
+  };
 }
 
 async function copyFiles(from: SidecarConfig, data: string, wal: string, signal: AbortSignal) {

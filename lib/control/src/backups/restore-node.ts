@@ -14,7 +14,6 @@ import { backupErrors } from "@quorate/backup/error-codes.ts";
 import { type RestoreDataOptions, type RestoreSource, restoreData } from "@quorate/backup/restore-data.ts";
 import { messageOf, run, syncDirectory } from "@quorate/common";
 import {
-  clusterRecordSchema,
   emptyRecord,
   type InheritedPolicy,
   inheritedPolicySchema,
@@ -33,6 +32,7 @@ import { warn } from "../report.ts";
 import { endPlainAlters } from "../workflows/copied-alters.ts";
 import type { BackupSource } from "./backup-source.ts";
 import { linkCheckedView, makeCheckedView, takeBundles } from "./copied-bundles.ts";
+import { type CopiedSection, copyGatewaySection, recordOfCopy } from "./copied-gateway.ts";
 import { giveNewIdentity, writeFirstPromise } from "./new-identity.ts";
 import { abandonedNote } from "./restore.ts";
 import { pauseScheduledWork } from "./scheduled-work.ts";
@@ -105,6 +105,7 @@ export async function restoreFirstNode({
   const node = into.dir;
   const data = path.join(node, "data");
   const unfinished = `${data}.new`;
+  let section: CopiedSection = {};
   let settings: Settings = {};
   let shown = 0;
   let lastCommit = "unknown";
@@ -164,6 +165,7 @@ export async function restoreFirstNode({
         await closeRestored(client.query, cut?.mark ?? (target.kind === "name" ? target.name : undefined));
       }
       await prepare?.(client);
+      section = await copyGatewaySection(client, unfinished);
       settings = await leaveOriginal(client, into);
       if (view !== undefined) {
         await linkCheckedView(view, into, settings);
@@ -183,7 +185,7 @@ export async function restoreFirstNode({
   }
   const inheritedPolicy = await policyIn(unfinished);
   const identity = await finishFirstNode(into, owner, onlyShard ?? shard?.born);
-  return { identity, settings, isOnlyShard: onlyShard !== undefined, inheritedPolicy };
+  return { identity, settings, section, isOnlyShard: onlyShard !== undefined, inheritedPolicy };
 }
 
 /** The extension's file has a binary header, and ends with the ruleset's text, which is ASCII. */
@@ -265,15 +267,14 @@ async function becomeOther(
       `alter role ${pg.escapeIdentifier(user)} password '${scramVerifier(readSecret(passwordFile, user))}'`,
     );
   }
-  const [table] = await client.query(`select to_regclass('${recordTable}') as name`);
-  const [row] = table?.["name"] === null ? [] : await client.query(`select record from ${recordTable}`);
-  if (row === undefined) {
+  const original = await recordOfCopy(client);
+  if (original === undefined) {
     return {};
   }
   // The settings stay, for backups of the new cluster. Its first record has a higher version than this one.
-  const { settings, logins: company } = clusterRecordSchema.parse(row["record"]);
+  const { settings, logins: company, gateway: ofGateways, names } = original;
   await warnOfLostLogins(client, cluster, company);
-  const record = pg.escapeLiteral(JSON.stringify({ ...emptyRecord, settings }));
+  const record = pg.escapeLiteral(JSON.stringify({ ...emptyRecord, settings, gateway: ofGateways, names }));
   await client.query(`update ${recordTable} set record = ${record}, invitations = '[]'`);
   return settings;
 }

@@ -1,4 +1,5 @@
 /** The data directory that becomes a stock server, with the stock programs that will run it. */
+
 import { existsSync, readFileSync, realpathSync } from "node:fs";
 import { readdir, rm } from "node:fs/promises";
 import { hostname } from "node:os";
@@ -19,7 +20,8 @@ import { linesOfFile } from "@quorate/config/access-lines.ts";
 import { parseConfigFile } from "@quorate/config/config-file.ts";
 import { gatewayConfigSchema } from "@quorate/config/gateway-config.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
-import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { recordOnDisk } from "@quorate/config/shard-list.ts";
+import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { accessFile, hbaOfAccess, hbaOfNode } from "@quorate/config/stock-hba.ts";
 import { z } from "zod";
 import { bad, cliErrors } from "../error-codes.ts";
@@ -45,9 +47,15 @@ export function realPath(given: string): string {
     : path.join(realPath(path.dirname(absolute)), path.basename(absolute));
 }
 
-function rulesInFile(file: string): string[] {
+/** Undefined: neither sidecar.json nor a copy of the record is there to tell. */
+export function rulesOfNode(config: SidecarConfig): string[] | undefined {
+  const record = recordOnDisk(config);
+  return (record ?? config.pooler) && hbaOfNode(config, record ?? {});
+}
+
+function rulesInFile(file: string): string[] | undefined {
   if ("node" in parseConfigFile(file, z.looseObject({}))) {
-    return hbaOfNode(loadSidecarConfig(file));
+    return rulesOfNode(loadSidecarConfig(file));
   }
   const { access, tls } = parseConfigFile(
     file,
@@ -186,7 +194,7 @@ export class StockDirectory {
    */
   async configure(
     lines: readonly string[],
-    from: { kept?: string[]; rules?: readonly string[] } = {},
+    from: { kept?: string[]; rules?: readonly string[] | undefined } = {},
   ): Promise<void> {
     const rules = this.#gatewayRules(from.rules);
     // Those for replication have admitted standbys of the cluster, such as this one.

@@ -167,7 +167,7 @@ export type Conversion = {
   readonly endLsn?: bigint;
   /** The lines of `quorate login rules`. */
   readonly lines: readonly string[];
-  readonly rules?: readonly string[];
+  readonly rules?: readonly string[] | undefined;
   /** Its configuration files are as old as the backup. */
   readonly isFromBackup?: boolean;
 };

@@ -26,11 +26,10 @@ import { machineFiles } from "@quorate/config/machine-files.ts";
 import { type NodePaths, nodePaths } from "@quorate/config/node-paths.ts";
 import { removalByLeaving, removalSchema } from "@quorate/config/removal.ts";
 import { loadSidecarConfig, type SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { hbaOfNode } from "@quorate/config/stock-hba.ts";
 import { bad } from "../error-codes.ts";
 import { done, say, warn } from "../report.ts";
 import { removeTailLeftovers } from "./dropped-tail.ts";
-import { realPath, refused, StockDirectory, type StockRequest } from "./stock-directory.ts";
+import { realPath, refused, rulesOfNode, StockDirectory, type StockRequest } from "./stock-directory.ts";
 import { checkNoneRuns, cohortIn, convert } from "./stopped-copy.ts";
 
 export type NodesRequest = StockRequest & {
@@ -249,7 +248,7 @@ export async function leaveFromNodes(request: NodesRequest) {
       recovery: { ...targetSettings({ kind: "latest" }, timeline), restore_command: "false" },
       endLsn: lsn,
       lines: existsSync(linesFile) ? linesOfFile(readFileSync(linesFile, "utf8")) : [],
-      rules: hbaOfNode(newest.config),
+      rules: rulesOfNode(newest.config),
     });
   } catch (error) {
     // Both were empty. The copy goes first, so that it never exists beside nodes that may run.

@@ -27,6 +27,10 @@ export const rows = {
     job: true,
     async run(cluster, { value = {}, unset = [], ...input }, target) {
       const { changeSettings, needsRestart } = await postgres();
+      const { isOfGateways, setByWords } = await import("../settings/gateway-words.ts");
+      if ([...Object.keys(value), ...unset].some(isOfGateways)) {
+        return planOrDone(input, setByWords(cluster, { value, unset }, input, target.shard));
+      }
       const { confirmLoss } = await import("../leader/consent.ts");
       await confirmLoss(cluster, target, input, (_, server) => needsRestart(server, { value, unset }));
       return planOrDone(input, changeSettings(cluster, { value, unset }, input));

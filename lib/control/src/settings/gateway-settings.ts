@@ -93,6 +93,9 @@ export function putLoginsInFile(file: string, { settings, bindPassword }: OpenLo
   return openFile(file).write({ logins }, { [bindPasswordFile]: bindPassword });
 }
 
+export const putSectionsInFile = (file: string, sections: object): boolean =>
+  openFile(file).write(sections, {});
+
 export const withoutGateways =
   "this cluster runs no gateway itself: name your gateway's configuration file with --config gateway.json. On Kubernetes, change spec.rest";
 

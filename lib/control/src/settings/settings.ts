@@ -24,6 +24,7 @@ import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { restartAll, startAgain, whole } from "../nodes/rolling.ts";
 import { say, showSteps } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
+import { sectionLines } from "./gateway-words.ts";
 import { lowerLimits } from "./lower-limits.ts";
 
 export type SettingsChange = { readonly value: Settings; readonly unset: readonly string[] };
@@ -264,7 +265,7 @@ function sourceLines(sources: Sources): string[] {
 
 /** quorate cluster settings. A node that doesn't answer is left out. */
 export async function listSettings(cluster: Shard, options: { sources?: boolean } = {}) {
-  const { settings, nodes } = await withSession(cluster, async (session) => {
+  const { record, nodes } = await withSession(cluster, async (session) => {
     const asked = session.statuses().map((status) =>
       manage(addressOf(status), "settingSources", {}).then(
         (all) => [[status.node, all] as const],
@@ -272,10 +273,13 @@ export async function listSettings(cluster: Shard, options: { sources?: boolean 
       ),
     );
     const sources = (await Promise.all(asked)).flat().sort(([a], [b]) => (a < b ? -1 : 1));
-    return { settings: (await recordOf(session)).settings, nodes: Object.fromEntries(sources) };
+    return { record: await recordOf(session), nodes: Object.fromEntries(sources) };
   });
+  const { settings } = record;
   const lines = Object.entries(settings).map(([name, value]) => `${name} = ${value}`);
-  const stored = lines.sort().join("\n") || 'Nothing has been set with "quorate cluster set".';
+  const stored =
+    [...lines.sort(), ...sectionLines(record)].join("\n") ||
+    'Nothing has been set with "quorate cluster set".';
   say([stored, ...sourceLines(nodes)].join("\n"));
   return options.sources === true ? { settings, nodes } : settings;
 }

@@ -82,7 +82,7 @@ function forShard(recorded: RecordedBackup, home: string, name: string): Recorde
 export async function writeAdded(home: LocalShard, name: string): Promise<void> {
   const dir = dirOf(home, name);
   const leader = await leaderNode(home);
-  const { settings, backup: recorded } = await manage(grpcAddress(leader), "record", {});
+  const { settings, gateway, names, backup: recorded } = await manage(grpcAddress(leader), "record", {});
   const model = readConfig(paths.sidecarConfig(home.dir, leader.id));
   const { backup } = model;
   const postgres = {
@@ -98,7 +98,11 @@ export async function writeAdded(home: LocalShard, name: string): Promise<void> 
   for (const file of plan.nodes.map(({ id }) => paths.sidecarConfig(dir, id))) {
     writeJson(file, { ...model, ...readConfig(file), postgres });
   }
-  await writeRecords(dir, plan, settings, recorded && forShard(recorded, home.file.cluster, name));
+  await writeRecords(dir, plan, settings, {
+    backup: recorded && forShard(recorded, home.file.cluster, name),
+    gateway,
+    names,
+  });
   handOverLike(
     paths.node(home.dir, leader.id),
     dir,

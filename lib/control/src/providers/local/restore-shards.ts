@@ -99,8 +99,8 @@ async function restoreAll(original: Original, point: Goal, request: RestoreReque
             join: ({ query }) => leaveOriginal(query, identifiers),
           },
         };
-        const { settings, isOnlyShard } = await fillFirstNode(origin, into);
-        await writeRecords(copy.dir, copy.file, settings);
+        const { settings, section, isOnlyShard } = await fillFirstNode(origin, into);
+        await writeRecords(copy.dir, copy.file, settings, section);
         if (isOnlyShard && copies.length === 1) {
           introduce(copies);
         }

@@ -4,7 +4,7 @@ import path from "node:path";
 import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data.ts";
 import { codeOf, needServers, removeDurable, writeCheckedJson, writeDurable } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
-import { emptyRecord, type RecordedBackup } from "@quorate/config/cluster-record.ts";
+import { type ClusterRecord, emptyRecord } from "@quorate/config/cluster-record.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -113,12 +113,12 @@ export async function writeRecords(
   dir: string,
   { nodes }: ClusterFile,
   settings: Settings,
-  backup?: RecordedBackup,
+  more: Partial<ClusterRecord> = {},
 ): Promise<void> {
   for (const { id } of nodes) {
     const { state, record } = nodePaths(paths.node(dir, id));
     mkdirSync(state, { recursive: true, mode: 0o700 });
-    await writeCheckedJson(record, { ...emptyRecord, version: 1, settings, backup });
+    await writeCheckedJson(record, { ...emptyRecord, version: 1, settings, ...more });
   }
 }
 
@@ -174,8 +174,8 @@ export function makeLocalCopy(
     openDirToPostgres(dir);
     betweenSteps();
     const into = loadSidecarConfig(paths.sidecarConfig(dir, plan.nodes[0]?.id ?? "n1"));
-    const { identity, settings, isOnlyShard } = await fillFirstNode(origin, into);
-    await writeRecords(dir, plan, { ...settings, ...recorded });
+    const { identity, settings, section, isOnlyShard } = await fillFirstNode(origin, into);
+    await writeRecords(dir, plan, { ...settings, ...recorded }, section);
     if (isOnlyShard) {
       introduce([{ dir, file: plan }]);
     }

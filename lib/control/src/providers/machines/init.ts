@@ -131,6 +131,7 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
   const place = { host: machine.address, ports: portsFrom(machine.port), machine: machineOf(newSecret()) };
   const node = recordedNodeSchema.parse({ id, zone, region, ...place });
   const secrets = { ...(await newSecrets(cluster)), ...shared.secrets };
+  const names = [...(machine.names ?? [])];
   const { retention, schedule, archive } = (origin?.backup ?? {}) as Partial<BackupConfig>;
   const inherited = { retention, schedule, archive: archive && { timeoutSeconds: archive.timeoutSeconds } };
   return {
@@ -145,7 +146,7 @@ export async function planFirstNode(request: InitRequest): Promise<Welcome> {
       secrets,
     },
     node,
-    record: { ...emptyRecord, version: 1, settings, nodes: [node] },
+    record: { ...emptyRecord, version: 1, settings, nodes: [node], ...(names.length > 0 && { names }) },
   };
 }
 
@@ -319,7 +320,16 @@ async function restoreFrom(
   onlyFromArchive(asked.target);
   // On Kubernetes, the spec has the policy.
   const inheritedPolicy = process.env["QUORATE_POD"] === undefined ? restored.inheritedPolicy : undefined;
-  const record = { ...first, inheritedPolicy };
+  const { gateway, names = [] } = restored.section;
+  const record = {
+    ...first,
+    inheritedPolicy,
+    gateway,
+    names: [...new Set([...names, ...(first.names ?? [])])],
+  };
+  if (gateway?.["access"] !== undefined) {
+    say('The new cluster has the access rules that its original had then: see "quorate cluster settings".');
+  }
   if (inheritedPolicy !== undefined) {
     say(
       `The new cluster gets its original's policy ${inheritedPolicy.name} when it has ${inheritedPolicy.nodes} nodes that fit it. Until then it has the policy majority.`,

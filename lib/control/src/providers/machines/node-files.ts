@@ -165,13 +165,16 @@ export async function checkMinor(
 }
 
 /** The text of sidecar.json. */
-export async function configText(machine: Machine, { shared, node }: Welcome): Promise<string> {
+export async function configText(machine: Machine, { shared, node, record }: Welcome): Promise<string> {
   const { tls } = machineFiles;
   const backupTls = machineBackupTls(backupPortFrom(machine.port));
   const config = {
     cluster: shared.cluster,
     node: { id: node.id, zone: node.zone, region: node.region },
-    machine: { id: node.machine, names: machine.names ?? [] },
+    machine: {
+      id: node.machine,
+      names: machine.names?.filter((name) => !record.names?.includes(name)) ?? [],
+    },
     host: node.host,
     listen: listenOf(machine),
     ports: node.ports,
@@ -187,7 +190,7 @@ export async function configText(machine: Machine, { shared, node }: Welcome): P
     replication: { passwordFile: secretFiles.replication },
     monitor: { passwordFile: secretFiles.monitor },
     gateway: { passwordFile: secretFiles.gateway },
-    pooler: shared.pooler ?? {},
+    pooler: record.gateway === undefined ? shared.pooler : undefined,
     orchestrator: shared.orchestrator ?? {},
     backup: shared.backup && { ...shared.backup, pgbackrest: await pgbackrestProgram(), tls: backupTls },
   };
@@ -227,8 +230,8 @@ export async function inNewDirectory<T>(dir: string, work: () => Promise<T>): Pr
   }
 }
 
-/** Gives the new node the programs of this major version, and these settings of its gateway. */
-export type WithMajor = (major?: number, pooler?: Welcome["shared"]["pooler"]) => Promise<SidecarConfig>;
+/** Gives the new node the programs of this major version. */
+export type WithMajor = (major?: number) => Promise<SidecarConfig>;
 
 /** sidecar.json appears last: without it, the directory has no node. `prepare` returns the node's first record. */
 export async function writeNode(
@@ -240,8 +243,8 @@ export async function writeNode(
   const draft = path.join(dir, draftName);
   await checkLocale(welcome.shared.locale);
   await writeSecrets(dir, welcome.shared.secrets);
-  const withMajor: WithMajor = async (major = welcome.shared.major, pooler = welcome.shared.pooler) => {
-    const text = await configText(machine, { ...welcome, shared: { ...welcome.shared, major, pooler } });
+  const withMajor: WithMajor = async (major = welcome.shared.major) => {
+    const text = await configText(machine, { ...welcome, shared: { ...welcome.shared, major } });
     await writeDurable(draft, text, { mode: 0o644 });
     return loadSidecarConfig(draft);
   };

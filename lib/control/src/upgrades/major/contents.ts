@@ -1,7 +1,7 @@
 /** What the new cluster gets: the roles and settings as they are, and one import for each database. */
 import { createHash } from "node:crypto";
 import { type ImportSpec, importSpecSchema } from "@quorate/config/import-spec.ts";
-import type { TwinPlan } from "@quorate/config/twin.ts";
+import { type TwinPlan, upgradeRole } from "@quorate/config/twin.ts";
 import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import { scramVerifier } from "@quorate/wire/scram.ts";
 import type { ClusterNode, Shard } from "../../deployment/deployment.ts";
@@ -31,9 +31,6 @@ import { copyDatabaseRights, copySystemRights } from "./carry.ts";
 import { type Part, partsOf, persist, type Upgrade } from "./clusters.ts";
 import { shardedNames } from "./members.ts";
 import { isOwnDatabase } from "./obstacles.ts";
-
-/** A superuser that may log in over the network, for as long as the upgrade lasts. */
-export const upgradeRole = "quorate_upgrade";
 
 /** Its summary is the database's name. */
 const workflowName = (database: string): string =>

@@ -1,7 +1,7 @@
 /** The two ends of a major upgrade: the twins take the places of their nodes, or they go. */
 
 import type { RecordedNode } from "@quorate/config/cluster-record.ts";
-import { twinOf } from "@quorate/config/twin.ts";
+import { twinOf, upgradeRole } from "@quorate/config/twin.ts";
 import { manage } from "@quorate/proto/management.ts";
 import {
   type Deployment,
@@ -18,7 +18,6 @@ import { leave } from "../../nodes/rolling.ts";
 import { say } from "../../report.ts";
 import { askLeader } from "../../workflows/records.ts";
 import { hasMoved, homeLast, type Part, persist, presentNodes, type Upgrade, withNodes } from "./clusters.ts";
-import { upgradeRole } from "./contents.ts";
 import { identifierOf } from "./gateways.ts";
 import { labelOf } from "./members.ts";
 import { settleRules } from "./rules.ts";

@@ -1,5 +1,6 @@
 /** A cancelled upgrade leaves the old cluster as it was. That doesn't need the new one, which may be lost. */
 import { raiseSequences } from "@quorate/common/postgres/raise-sequences.ts";
+import { upgradeRole } from "@quorate/config/twin.ts";
 import { beginServingSql, type MapVersion, mapVersionSql } from "@quorate/sharding/sql/shard-map-copy.ts";
 import { asPlainOption } from "@quorate/sharding/sql/sharding-extension.ts";
 import type pg from "pg";
@@ -9,7 +10,7 @@ import { leaderOf } from "../../shards/points.ts";
 import { column, Sessions } from "../../shards/sessions.ts";
 import { askLeader } from "../../workflows/records.ts";
 import { partsOf, persist, type Upgrade } from "./clusters.ts";
-import { databasesOf, upgradeRole } from "./contents.ts";
+import { databasesOf } from "./contents.ts";
 import { shardedNames } from "./members.ts";
 
 /** Each import has a schema that the role owns, and slots with the same id. */

@@ -69,9 +69,13 @@ async function writeAdopted(
     shared: {
       ...planned.shared,
       app: { user: plan.app, database: plan.app },
-      pooler: { access: plan.access },
     },
-    record: { ...planned.record, settings: { ...plan.settings, ...request.settings }, opensWith },
+    record: {
+      ...planned.record,
+      settings: { ...plan.settings, ...request.settings },
+      opensWith,
+      gateway: { access: plan.access },
+    },
   };
   const paths = nodePaths(machine.dir);
   await checkRequest({ ...request, shared: welcome.shared });

@@ -1,0 +1,34 @@
+/** A restore or branch has the gateways' settings and the public names that its original had at that moment. */
+import { readFile } from "node:fs/promises";
+import path from "node:path";
+import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
+import { codeOf } from "@quorate/common";
+import { type ClusterRecord, clusterRecordSchema, recordTable } from "@quorate/config/cluster-record.ts";
+import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
+import { accessFile, accessOfHba } from "@quorate/config/stock-hba.ts";
+import { warn } from "../report.ts";
+
+export type CopiedSection = Pick<ClusterRecord, "gateway" | "names">;
+
+export async function recordOfCopy(client: ReplayClient): Promise<ClusterRecord | undefined> {
+  const [table] = await client.query(`select to_regclass('${recordTable}') as name`);
+  const [row] = table?.["name"] === null ? [] : await client.query(`select record from ${recordTable}`);
+  return row && clusterRecordSchema.parse(row["record"]);
+}
+
+/** The record of release 0.4 has no rules, but a file in its `data` has. Earlier backups lack that, too. */
+export async function copyGatewaySection(client: ReplayClient, data: string): Promise<CopiedSection> {
+  const { gateway, names } = (await recordOfCopy(client)) ?? {};
+  const text = gateway ? undefined : await readFile(path.join(data, accessFile), "utf8").catch(ifAbsent);
+  const access = text === undefined ? undefined : accessOfHba(text);
+  if (access === undefined || poolerSettingsSchema.safeParse({ access }).success) {
+    return { gateway: access === undefined ? gateway : { access }, names };
+  }
+  warn(
+    `The backup's access rules are ambiguous or too many, so each gateway admits only clients on its own machine. Set your rules with "quorate cluster set gateway.access=…". The old ones are:\n${text?.trimEnd()}`,
+  );
+  return { gateway: { access: [{ address: "samehost", action: "allow" }] }, names };
+}
+
+const ifAbsent = (error: unknown): Promise<undefined> =>
+  codeOf(error) === "ENOENT" ? Promise.resolve(undefined) : Promise.reject(error);

@@ -1,0 +1,140 @@
+/** Reads and changes the gateways' settings and the cluster's public names, which are in the cluster's record. */
+
+import { isDeepStrictEqual } from "node:util";
+import { conditionOf, isHostName } from "@quorate/common";
+import { type GatewayFile, onlyKeys } from "@quorate/config/gateway-section.ts";
+import { type PoolerSettings, poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
+import { manage } from "@quorate/proto/management.ts";
+import { z } from "zod";
+import { type Deployment, processesOf, type Shard } from "../deployment/deployment.ts";
+import { askLeader, grpcAddress, leaderNode } from "../deployment/observe.ts";
+import { coveredShards } from "../deployment/shard-set.ts";
+import { bad, cliErrors } from "../error-codes.ts";
+import { warn } from "../report.ts";
+import { putSectionsInFile } from "./gateway-settings.ts";
+
+export type GatewaySection = { readonly gateway: PoolerSettings; readonly names: readonly string[] };
+
+/** A field that is given replaces the whole present value. One that is left out stays. */
+export type WantedSection = { readonly gateway?: unknown; readonly names?: unknown };
+
+export type Difference = {
+  /** Like `gateway.pool.size`, `gateway.access` or `names`. A list is one value. */
+  readonly key: string;
+  /** Undefined: it isn't set. */
+  readonly old: unknown;
+  readonly new: unknown;
+  /** Only this node has the old value, from its sidecar.json. */
+  readonly node?: string;
+};
+
+export type SectionOptions = {
+  readonly dryRun?: boolean | undefined;
+  /** The keys of `gateway` that replace the values of single machines. Default: all. */
+  readonly keys?: readonly string[];
+};
+
+const askTimeoutMs = 30_000;
+const silentMs = 5_000;
+
+const wantedSchema = z.object({
+  gateway: poolerSettingsSchema.optional(),
+  names: z
+    .array(z.string().refine(isHostName, "must be an address, or a name like db.example.com"))
+    .max(100)
+    .optional(),
+});
+
+const isSection = (value: unknown): value is Record<string, unknown> =>
+  typeof value === "object" && value !== null && !Array.isArray(value);
+
+/** Pure. */
+export function differencesOf(key: string, old: unknown, fresh: unknown): Difference[] {
+  if (isDeepStrictEqual(old, fresh)) {
+    return [];
+  }
+  const [before = {}, after = {}] = [old, fresh];
+  const inner =
+    isSection(before) && isSection(after)
+      ? Object.keys({ ...before, ...after })
+          .sort()
+          .flatMap((name) => differencesOf(`${key}.${name}`, before[name], after[name]))
+      : [];
+  return inner.length > 0 ? inner : [{ key, old, new: fresh }];
+}
+
+export async function readGatewaySection(cluster: Shard): Promise<GatewaySection> {
+  const { gateway = {}, names = [] } = await askLeader(cluster, "record", {});
+  return { gateway, names };
+}
+
+/** Of the nodes that answer. */
+async function filesOf({ file }: Shard): Promise<GatewayFile[]> {
+  const asked = file.nodes.map((node) =>
+    manage(grpcAddress(node), "gatewayFile", { version: 0 }, silentMs).catch((error: unknown) => {
+      if (conditionOf(error) === "unknown_operation") {
+        throw cliErrors.error(
+          "refused",
+          `${node.id} runs an earlier release, which would ignore these settings: run "quorate cluster upgrade" first`,
+        );
+      }
+      return [];
+    }),
+  );
+  return (await Promise.all(asked)).flat();
+}
+
+async function awaitLoaded({ file }: Shard, version: number): Promise<void> {
+  await Promise.all(
+    file.nodes.map((node) =>
+      manage(grpcAddress(node), "showSettings", { version, names: [] }, askTimeoutMs).catch(() =>
+        warn(`${node.id} didn't confirm the change. It applies the change when it is back.`),
+      ),
+    ),
+  );
+}
+
+/** Checks everything before it changes anything. No node restarts, and no client is disconnected. */
+export async function changeGatewaySection(
+  cluster: Deployment,
+  wanted: WantedSection,
+  { dryRun, keys }: SectionOptions = {},
+): Promise<Difference[]> {
+  const { data, error } = wantedSchema.safeParse(JSON.parse(JSON.stringify(wanted)));
+  if (error !== undefined) {
+    const problems = error.issues.map(({ path, message }) => `${path.join(".")}: ${message}`);
+    throw bad(`${problems.join("; ")}. Nothing was changed`);
+  }
+  const shards = await coveredShards(cluster);
+  const { gateway, names } = await readGatewaySection(cluster);
+  const from = { gateway, names: [...names] };
+  const to = { gateway: data.gateway ?? gateway, names: [...new Set(data.names ?? names)] };
+  const values: Readonly<Record<string, unknown>> = to.gateway;
+  const isReplaced = (key: string): boolean =>
+    key === "names" ? data.names !== undefined : data.gateway !== undefined && (keys?.includes(key) ?? true);
+  const ofMachines = await Promise.all(shards.map(filesOf));
+  const supersedes = ofMachines.flat().map((file) => onlyKeys(file, isReplaced));
+  const differences = [
+    ...differencesOf("gateway", from.gateway, to.gateway),
+    ...differencesOf("names", from.names, to.names),
+    ...supersedes.flatMap(({ node, pending: { names: _, ...own } }) =>
+      Object.entries(own)
+        .flatMap(([key, value]) => differencesOf(`gateway.${key}`, value, values[key]))
+        .map((difference) => ({ ...difference, node })),
+    ),
+  ];
+  await Promise.all(shards.map(leaderNode));
+  if (dryRun === true) {
+    return differences;
+  }
+  // The first shard's leader passes its values on, so it comes first. An interrupted change is finished by that.
+  for (const [at, shard] of differences.length > 0 ? shards.entries() : []) {
+    const change = at === 0 ? { from, to, supersedes } : { to, supersedes: [] };
+    await awaitLoaded(shard, (await askLeader(shard, "putGateway", change)).version);
+  }
+  const changed = differences.flatMap(({ key }) => key.split(".")[1] ?? []);
+  for (const { config } of changed.length > 0 ? processesOf(cluster).gateways() : []) {
+    putSectionsInFile(config, Object.fromEntries(changed.map((key) => [key, values[key]])));
+  }
+  return differences;
+}

@@ -1,0 +1,93 @@
+/** The gateways' settings in `cluster set` and `cluster settings`, where they are written as `gateway.pool.size=50`. */
+
+import { parseJsonText } from "@quorate/common";
+import { poolerPaths } from "@quorate/config/pooler-settings.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import { bad } from "../error-codes.ts";
+import { say, showSteps } from "../report.ts";
+import {
+  changeGatewaySection,
+  type Difference,
+  differencesOf,
+  type GatewaySection,
+  readGatewaySection,
+  type SectionOptions,
+  type WantedSection,
+} from "./gateway-section.ts";
+
+type Words = { readonly value: Readonly<Record<string, string>>; readonly unset: readonly string[] };
+
+export const isOfGateways = (name: string): boolean => /^(names$|gateway\.)/i.test(name);
+
+/** The command line has put the name into lower case, as PostgreSQL's settings need it. */
+function pathOf(name: string): string[] {
+  const found = poolerPaths.find((each) => `gateway.${each}`.toLowerCase() === name.toLowerCase());
+  if (found === undefined) {
+    throw bad(`the gateways have no setting ${name}: docs/settings.md lists them. Nothing was changed`);
+  }
+  return found.split(".");
+}
+
+/** Returns the wanted values, and the keys of `gateway` that the words name. Pure. */
+export function withWords(
+  { gateway }: GatewaySection,
+  { value, unset }: Words,
+): WantedSection & { keys: string[] } {
+  const wanted: Record<string, unknown> = { ...gateway };
+  const keys: string[] = [];
+  let names: string[] | undefined;
+  for (const [name, text] of [...Object.entries(value), ...unset.map((each) => [each, undefined] as const)]) {
+    if (name.toLowerCase() === "names") {
+      names = text?.split(",").flatMap((each) => each.trim() || []) ?? [];
+      continue;
+    }
+    const [key = "", inner] = pathOf(name);
+    const plain = text?.trim();
+    const given = plain && /^([[{"]|(-?\d+|true|false)$)/.test(plain) ? parseJsonText(plain, name) : plain;
+    const section = inner === undefined ? undefined : { ...(wanted[key] as object), [inner]: given };
+    const isEmpty = Object.values(section ?? {}).every((each) => each === undefined);
+    wanted[key] = section === undefined ? given : isEmpty ? undefined : section;
+    keys.push(key);
+  }
+  return { gateway: wanted, names, keys };
+}
+
+const shown = (value: unknown): string => JSON.stringify(value) ?? "not set";
+
+export const differenceLine = ({ key, node, old, new: fresh }: Difference): string =>
+  `${key}${node === undefined ? "" : ` on ${node}`}: ${shown(old)} -> ${shown(fresh)}`;
+
+export async function setByWords(
+  cluster: Deployment,
+  words: Words,
+  { dryRun }: SectionOptions,
+  shard?: string,
+) {
+  if (shard !== undefined) {
+    throw bad("all shards have the same gateways and access rules: leave out --shard");
+  }
+  const other = [...Object.keys(words.value), ...words.unset].find((name) => !isOfGateways(name));
+  if (other !== undefined) {
+    throw bad(
+      `${other} is a setting of PostgreSQL: change it with a command of its own. Nothing was changed`,
+    );
+  }
+  const { keys, ...wanted } = withWords(await readGatewaySection(cluster), words);
+  const lines = (await changeGatewaySection(cluster, wanted, { dryRun, keys })).map(differenceLine);
+  if (dryRun === true && lines.length > 0) {
+    return showSteps(lines);
+  }
+  say(lines.join("\n") || "The cluster has these settings already.");
+  return { steps: lines };
+}
+
+export const sectionLines = ({
+  gateway = {},
+  names = [],
+}: {
+  gateway?: unknown;
+  names?: unknown[] | undefined;
+}): string[] => [
+  ...differencesOf("gateway", {}, gateway).map(({ key, new: value }) => `${key} = ${shown(value)}`),
+  ...(names.length === 0 ? [] : [`names = ${names.join()}`]),
+];

@@ -1,0 +1,87 @@
+/** The gateways' settings in the cluster's record: how they get there from sidecar.json, and on to the other shards. */
+import { isDeepStrictEqual } from "node:util";
+import { gatewayFileOf, superseding, takingFiles } from "@quorate/config/gateway-section.ts";
+import { type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
+import { type RecordStore, refuse } from "../cluster/record-store.ts";
+import { asOperator } from "../trust/certificate-manager.ts";
+
+const askTimeoutMs = 3_000;
+
+export const gatewayHandlers = (
+  config: SidecarConfig,
+  recordStore: RecordStore,
+): Pick<OperationHandlers, "gatewayFile" | "takeGatewayFiles" | "putGateway"> => ({
+  gatewayFile: async ({ version }) =>
+    gatewayFileOf(
+      config,
+      recordStore.record.version < version ? await recordStore.refresh() : recordStore.record,
+    ),
+
+  async takeGatewayFiles() {
+    const before = await recordStore.refresh();
+    const ask = (address: string) =>
+      manage(address, "gatewayFile", { version: before.version }, askTimeoutMs).catch(() => undefined);
+    const files = [gatewayFileOf(config, before), ...(await Promise.all(recordStore.peers.map(ask)))];
+    if (!isDeepStrictEqual(takingFiles(before, files), before)) {
+      await recordStore.change(({ record, invitations }) => {
+        // An operator's change may have replaced what the machines have reported.
+        if (record.version !== before.version) {
+          throw refuse("the record has changed meanwhile", "concurrent_change");
+        }
+        return { invitations, record: takingFiles(record, files) };
+      });
+    }
+    return {};
+  },
+
+  async putGateway({ from, to, supersedes }) {
+    const { version } = await recordStore.change(({ record, invitations }) => {
+      const { gateway = {}, names = [] } = record;
+      if (from !== undefined && !isDeepStrictEqual({ gateway, names }, from)) {
+        throw refuse(
+          "somebody else has changed the gateways' settings meanwhile: run the command again",
+          "concurrent_change",
+        );
+      }
+      return { invitations, record: superseding({ ...record, ...to }, supersedes) };
+    });
+    return { version };
+  },
+});
+
+/** A failure is no problem of its own: until the record has taken a value, `quorate status` warns of it. */
+export async function offerGatewayFile(
+  config: SidecarConfig,
+  recordStore: RecordStore,
+  leader: string | null,
+) {
+  const address = recordStore.addresses.find(({ id }) => id === leader)?.grpc;
+  if (address !== undefined && Object.keys(gatewayFileOf(config, recordStore.record).pending).length > 0) {
+    await manage(address, "takeGatewayFiles", {}, 2 * askTimeoutMs).catch(() => undefined);
+  }
+}
+
+/** On the leader of the first shard. The others have no gateways, but the same rules guard their PostgreSQL. */
+export async function tellShardsOfGateway(
+  config: SidecarConfig,
+  recordStore: RecordStore,
+  others: readonly ShardPlace[],
+): Promise<void> {
+  const tell = async (address: string): Promise<void> => {
+    const options = asOperator(config);
+    const theirs = await manage(address, "record", {}, askTimeoutMs, options);
+    const { gateway = {}, names = [] } = recordStore.record;
+    if (!isDeepStrictEqual([theirs.gateway ?? {}, theirs.names ?? []], [gateway, names])) {
+      await manage(address, "putGateway", { to: { gateway, names }, supersedes: [] }, askTimeoutMs, options);
+    }
+  };
+  await Promise.all(
+    others.map(({ name, sidecars }) =>
+      Promise.any(sidecars.map(sidecarAddress).map(tell)).catch(() => {
+        throw new Error(`no leader of ${name} takes them`);
+      }),
+    ),
+  );
+}
