@@ -28,5 +28,5 @@ t.test("a wrong name or text is refused", async (t) => {
   t.throws(set("gateway.pool.sise", "1"), /no setting gateway.pool.sise/);
   t.throws(set("gateway.listen", "{}"), /no setting/);
   t.throws(set("gateway.access", "[{"), /gateway.access is not valid JSON/);
-  t.throws(set("gateway.access", '[{"user": "a", "user": "b"}]'), /"user"/);
+  t.throws(set("gateway.access", '[{"user": "a", "user": "b"}]'), /repeats a key/);
 });
