@@ -3,9 +3,12 @@ import { readFile } from "node:fs/promises";
 import path from "node:path";
 import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
 import { codeOf } from "@quorate/common";
+import { linesOfFile } from "@quorate/config/access-lines.ts";
 import { type ClusterRecord, clusterRecordSchema, recordTable } from "@quorate/config/cluster-record.ts";
+import { nodePaths } from "@quorate/config/node-paths.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
-import { accessFile, accessOfHba } from "@quorate/config/stock-hba.ts";
+import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { accessFile, accessOfHba, hbaOfNode } from "@quorate/config/stock-hba.ts";
 import { warn } from "../report.ts";
 
 export type CopiedSection = Pick<ClusterRecord, "gateway" | "names">;
@@ -16,11 +19,13 @@ export async function recordOfCopy(client: ReplayClient): Promise<ClusterRecord 
   return row && clusterRecordSchema.parse(row["record"]);
 }
 
-/** The record of release 0.4 has no rules, but a file in its `data` has. Earlier backups lack that, too. */
-export async function copyGatewaySection(client: ReplayClient, data: string): Promise<CopiedSection> {
+/** The record of release 0.4 has no rules, but a file in its data has. Earlier backups lack that, too. */
+export async function copyGatewaySection(client: ReplayClient, into: SidecarConfig): Promise<CopiedSection> {
   const { gateway, names } = (await recordOfCopy(client)) ?? {};
-  const text = gateway ? undefined : await readFile(path.join(data, accessFile), "utf8").catch(ifAbsent);
-  const access = text === undefined ? undefined : accessOfHba(text);
+  const file = path.join(nodePaths(into.dir).dataNew, accessFile);
+  const text = gateway ? undefined : await readFile(file, "utf8").catch(ifAbsent);
+  const isDefault = text === undefined || linesOfFile(text).join() === hbaOfNode(into, {}).join();
+  const access = isDefault ? undefined : accessOfHba(text);
   if (access === undefined || poolerSettingsSchema.safeParse({ access }).success) {
     return { gateway: access === undefined ? gateway : { access }, names };
   }

@@ -86,7 +86,7 @@ async function copyAndReplay(from: SidecarConfig, into: SidecarConfig, signal: A
       await endPlainAlters(client.query);
       born = await asOnlyShard(client, into.cluster);
       await forgetPasswords(client);
-      section = await copyGatewaySection(client, dataNew);
+      section = await copyGatewaySection(client, into);
       settings = await leaveOriginal(client, into);
     },
   );

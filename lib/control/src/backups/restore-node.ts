@@ -165,7 +165,7 @@ export async function restoreFirstNode({
         await closeRestored(client.query, cut?.mark ?? (target.kind === "name" ? target.name : undefined));
       }
       await prepare?.(client);
-      section = await copyGatewaySection(client, unfinished);
+      section = await copyGatewaySection(client, into);
       settings = await leaveOriginal(client, into);
       if (view !== undefined) {
         await linkCheckedView(view, into, settings);
