@@ -546,6 +546,21 @@ t.test("RESET returns to a startup parameter of Quorate at once", async (t) => {
   }
 });
 
+t.test("RESET keeps the bound of a read level beside a startup parameter with another limit", async (t) => {
+  const login = await pooled(t, port);
+  const client = await login({ options: "-c quorate.read=bounded(500ms) -c quorate.max_staleness=9s" });
+  for (const requests of [
+    ["select run('reset all')"],
+    ["reset all"],
+    ["begin", "reset quorate.max_staleness"],
+  ]) {
+    for (const request of requests) {
+      await client.query(request);
+    }
+    t.equal(await value(client, "show quorate.max_staleness"), "500ms", requests.join());
+  }
+});
+
 /** Sends the same messages through the gateway and directly, and compares the answers up to the last ReadyForQuery. */
 async function sameAnswers(test: Test, pair: readonly RawClient[], ...messages: Buffer[]): Promise<void> {
   const requests = messages.filter((each) => "QS".includes(each.toString("latin1", 0, 1))).length;

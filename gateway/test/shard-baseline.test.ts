@@ -44,3 +44,22 @@ await t.test("a shard that a session reaches later has the defaults of its login
   t.same(await onBoth(before, "my.tenant"), ["old", "old"]);
   t.same(await onBoth(owner, "my.tenant"), [null, null]);
 });
+
+await t.test(
+  "a login that no server has answered in time is routed by the present search path",
+  async (t) => {
+    await owner.query("create schema late; create table late.t (id int); insert into late.t values (2), (2)");
+    const count = async (session: typeof owner) =>
+      (await session.query("select count(*)::int from t where id = 2")).rows[0].count;
+    const occupants = [await client(), await client()];
+    for (const each of occupants) {
+      t.equal(await count(each), 1);
+      await each.query("begin; select from t");
+    }
+    await Promise.all(servers.map((server) => server.sql("alter role app set search_path = late")));
+    const hurried = await client();
+    await Promise.all(occupants.map((each) => each.query("commit")));
+    t.equal(await count(hurried), 2);
+    t.equal(await count(owner), 1, "an older session keeps its path");
+  },
+);

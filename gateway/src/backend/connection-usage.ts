@@ -7,6 +7,7 @@ const lastDraws = new WeakMap<Holder, ConnectionUsage>();
 export class ConnectionUsage {
   readonly #connectedAtMs: number;
   #isExpired = false;
+  #digestOfDefaults: string | undefined;
   #last: Holder | undefined;
   #turns = 0;
   #drawer: Holder | "gone" | undefined;
@@ -28,6 +29,15 @@ export class ConnectionUsage {
 
   get isExpired(): boolean {
     return this.#isExpired;
+  }
+
+  /** As it was just after the connection's login (probe.ts). */
+  get digestOfDefaults(): string | undefined {
+    return this.#digestOfDefaults;
+  }
+
+  noteDigestOfDefaults(digest: string | undefined): void {
+    this.#digestOfDefaults = digest;
   }
 
   get last(): Holder | undefined {

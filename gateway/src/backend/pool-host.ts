@@ -66,7 +66,7 @@ export type PoolHost = {
   /** Room for one more connection to this node within the gateway's budget. */
   mayConnect(pool: Pool, node: string): boolean;
   /** What sessions begin with has been changed. */
-  defaultsChanged(only?: { readonly database: string; readonly user: string }): void;
+  defaultsChanged(): void;
   /** A client waits, perhaps for a suspended cluster. */
   wake?(): void;
   nextServerId(): number;

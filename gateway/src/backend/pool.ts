@@ -349,6 +349,7 @@ export class Pool implements ConnectionOwner {
         this.end();
       }
       this.account.learn(found.identity, found.defaults);
+      server.usage.noteDigestOfDefaults(found.defaults);
       if (found.takesStartup) {
         server.state.mayTakeStartup(server.login.defaults);
       }

@@ -83,8 +83,8 @@ function becomeCurrent(branch: Branch, server: Connection, isTied: boolean, othe
   });
 }
 
-/** Nothing of the request is on its server, so it waits for a connection of this pool. */
-export function askAgain(branch: Branch, pool: Pool): void {
+/** Nothing of the request is on its server. Returns false if the client has left. */
+export function giveBack(branch: Branch): boolean {
   if (branch.server?.cancels.pending) {
     branch.swap("a request is being cancelled on it");
   }
@@ -92,8 +92,13 @@ export function askAgain(branch: Branch, pool: Pool): void {
   server?.owner.release(server);
   if (branch.gone) {
     branch.session.host.clientGone(branch.session);
-  } else {
-    branch.acquire(pool);
+  }
+  return !branch.gone;
+}
+
+export function askLeader(branch: Branch): void {
+  if (giveBack(branch)) {
+    branch.acquire(branch.pool);
   }
 }
 
@@ -102,14 +107,14 @@ export function mustCatchUp(branch: Branch, server: Connection): boolean {
   const { session, from: pool, seenLsn } = branch;
   if (readsCurrent(session)) {
     session.to(catchingUp);
-    becomeCurrent(branch, server, false, () => askAgain(branch, branch.pool));
+    becomeCurrent(branch, server, false, () => askLeader(branch));
     return true;
   }
   if (session.settings.level.kind !== "session" || seenLsn <= pool.target.appliedLsn) {
     return false;
   }
   session.to(catchingUp);
-  waitFor(server, pool, seenLsn, (isThere) => (isThere ? branch.goOn() : askAgain(branch, branch.pool)));
+  waitFor(server, pool, seenLsn, (isThere) => (isThere ? branch.goOn() : askLeader(branch)));
   return true;
 }
 

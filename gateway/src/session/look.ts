@@ -19,10 +19,15 @@ const limitName = "quorate.max_staleness";
  */
 const withoutLimit = (sql: string): string => `SHOW ${limitName}; SET LOCAL ${limitName} = 0; ${sql}`;
 
-function withShownLimit([shown, ...rows]: InternalResult["rows"]): InternalResult["rows"] {
+function withShownLimit(
+  [shown, ...rows]: InternalResult["rows"],
+  { state }: Connection,
+): InternalResult["rows"] {
   const limit = shown?.[0] ?? "0";
   const others = rows.filter(([kind, name]) => kind !== "s" || name !== limitName);
-  return limit === "0" ? others : [...others, ["s", limitName, limit]];
+  return limit === "0" && !state.startup.values.has(limitName)
+    ? others
+    : [...others, ["s", limitName, limit]];
 }
 
 /** `done` isn't called if the server is lost over it. */
@@ -46,7 +51,7 @@ export function look(branch: Branch, server: Connection, done: () => void): void
       done();
       return;
     }
-    const rows = isLimited ? withShownLimit(result.rows) : result.rows;
+    const rows = isLimited ? withShownLimit(result.rows, server) : result.rows;
     found(branch, server, readProbe(rows, pool.account.user), traits.listsSettings);
     restoreLevel(branch, server, done);
   });
@@ -59,7 +64,13 @@ function restoreLevel({ session, pool }: Branch, server: Connection, done: () =>
     isLevelSetting(name) ? [] : [{ name, value }],
   );
   const missing = [...given, ...levelChanges(leaderLevel, settings.level, pool.host.readWaitMs)].filter(
-    ({ name }) => !settings.now.values.has(name),
+    ({ name, value }) => {
+      const now = settings.now.values.get(name);
+      return (
+        now === undefined ||
+        (isLevelSetting(name) && now !== value && now === server.state.startup.values.get(name))
+      );
+    },
   );
   if (missing.length === 0) {
     done();

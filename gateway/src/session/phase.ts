@@ -56,7 +56,7 @@ const edges: Readonly<Record<Kind, readonly Kind[]>> = {
   open: [...loss, "catching up", "draining", "preparing", "restoring", "looking", "parting", "leaving"],
   greeting: ["open"],
   waiting: ["open", "waiting", "catching up", "leaving"],
-  "catching up": ["open", "waiting"],
+  "catching up": [...loss, "catching up"],
   draining: [...loss, "restoring"],
   preparing: loss,
   restoring: loss,

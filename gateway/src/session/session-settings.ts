@@ -156,9 +156,13 @@ export class SessionSettings {
   ): ReadonlyMap<string, string> {
     const wanted = new Map<string, string>();
     const now = changeSettings(this.#now, changes, this.#startup).values;
-    for (const name of this.#startup.values.keys()) {
+    for (const [name, atStartup] of this.#startup.values) {
       const value = now.get(name);
-      if (value !== undefined && !kept.values.has(name) && (resets.has("*") || resets.has(name))) {
+      if (
+        value !== undefined &&
+        kept.values.get(name) !== atStartup &&
+        (resets.has("*") || resets.has(name))
+      ) {
         wanted.set(name, value);
       }
     }

@@ -172,6 +172,9 @@ export class Names {
       const withAll = await this.#withTemporary(scope); // for `hiddenTables`
       return this.#caller.seesAll ? withAll : scope;
     }
+    if (shardSessions.spec.baseline?.isConfirmed === false) {
+      await this.#askPath(); // any request replaces outdated defaults, which the key below depends on
+    }
     const [{ settlings }, { told }] = [shardSessions, shardSessions.last.session.settings];
     const path = told.get("search_path");
     const { identity, settings, spec } = shardSessions;
