@@ -1,8 +1,9 @@
 /** The gateways' settings and the public names belong to the cluster, and one list of rules guards every port. */
+import path from "node:path";
 import { X509Certificate } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { Socket } from "node:net";
-import { messageOf } from "@quorate/common";
+import { certify, messageOf, newAuthority, newKey, run } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import t from "tap";
 import { LoopbackMachines } from "./lib/loopback-machines.ts";
@@ -85,6 +86,33 @@ await t.test("one command changes every port of every node, without a restart", 
   t.same(postmasters(), before);
 });
 
+await t.test("clients see the company's certificate, and the cluster's programs still connect", async (t) => {
+  const company = await newAuthority("company");
+  const issue = async (file: string, name: string, days: number): Promise<string> => {
+    const key = newKey();
+    const cert = await certify({ name, unit: "node", hosts: [name], days }, key, company);
+    writeFileSync(on.file(1, file), `\uFEFF${cert}\n${key}`.replaceAll("\n", "\r\n"));
+    return `cluster set certificate=${on.file(1, file)}`;
+  };
+  const login = { host: "127.0.0.1", port: on.port(2), user: "app", database: "app" };
+  const password = (await on.done(1, "secret app")).trim();
+  const ssl = { ca: company.cert, servername: "sql.example.com" };
+  const verifies = () => withClient({ ...login, password, ssl }, (client) => client.query("select")).then(Boolean);
+  await on.done(1, `cluster set gateway.access=${JSON.stringify([{ user: "app", address: "127.0.0.1", action: "allow" }, ...access])}`);
+  t.match((await on.run(1, await issue("other.pem", "other.example.com", 90))).stderr, /doesn't cover .* sql.example.com/);
+  await t.rejects(verifies(), /certificate/);
+  await on.done(1, await issue("short.pem", "sql.example.com", 5));
+  await on.until("the company's certificate", verifies);
+  t.match((await on.run(1, "status")).stdout, /certificate that clients see expires on/);
+  t.notMatch(on.text(2, "state/record.json"), /PRIVATE KEY/);
+  const url = (await on.done(1, "url")).trim();
+  t.match(url, /channel_binding=require/);
+  const psql = path.join(JSON.parse(on.text(1, "sidecar.json")).postgres.binDir, "psql");
+  t.equal((await run(psql, [url, "-Atc", "select 42"])).stdout.trim(), "42");
+  await on.done(1, "cluster set --unset certificate");
+  await on.until("the node's certificate", () => verifies().then(() => false, Boolean));
+});
+
 await t.test("an operator's lines are exceptions, but not for the built-in role", async (t) => {
   const file = on.file(1, "lines.conf");
   writeFileSync(file, `hostssl all all ${street}/32 scram-sha-256\n`);
@@ -122,4 +150,21 @@ await t.test("a restored copy has the rules, the settings and the names", async 
   t.match(await onBothPorts(3, "ada", street), [refused, refused]);
   t.match(await on.done(3, "cluster settings"), /gateway.pool.size = 7/);
   await on.until("the names", () => hasName(3, "sql.example.com"));
+});
+
+await t.test("what all machines' files say becomes the cluster's, and guards a new shard, too", async (t) => {
+  await on.powerOff(3);
+  const pooler = { access: [{ user: "bob", address: street, action: "allow" }] };
+  const edited = { ...JSON.parse(on.text(3, "sidecar.json")), pooler };
+  writeFileSync(on.file(3, "sidecar.json"), JSON.stringify(edited));
+  on.boot(3);
+  await on.until("the record to take it", () => on.text(3, "state/record.json").includes(street));
+  const addShard = async () => JSON.parse(await on.done(3, "shard add --accept-limits --json"));
+  await on.join(4, 3, (await addShard()).tokens[0]);
+  t.match(await addShard(), { joined: true });
+  t.equal(await logIn(4, postgresPort, "bob", street), "in");
+  t.match(await logIn(4, postgresPort, "ada", office), refused);
+  await on.done(3, `cluster set gateway.access=${JSON.stringify(access)}`);
+  await on.until("the new rules", async () => (await logIn(4, postgresPort, "ada", office)) === "in");
+  t.match(await logIn(4, postgresPort, "bob", street), refused);
 });

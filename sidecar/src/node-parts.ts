@@ -317,6 +317,7 @@ function poolerOf(
     status,
     recorded: () => recordStore.record.nodes,
     section: () => knownSection(paths, recordStore.record),
+    certificate: () => recordStore.record.certificate,
     rest: () => recordStore.record.rest,
     tracing: () => recordStore.record.tracing,
     logins: () => recordStore.record.logins,

@@ -160,6 +160,8 @@ export const clusterRecordSchema = z.looseObject({
   gateway: z.record(z.string(), z.unknown()).optional(),
   /** The names by which clients reach the cluster. Each node's certificate has them. */
   names: z.array(z.string()).optional(),
+  /** What the gateways show to clients (public-certificate.ts). Its key is sealed with the gateways' password. */
+  certificate: z.looseObject({ cert: z.string(), sealedKey: z.string() }).optional(),
   /** By machine and key, digests of the values in its sidecar.json that no longer count (gateway-section.ts). */
   takenFromFiles: z.record(z.string(), z.record(z.string(), z.string())).optional(),
   /** For the nodes' own gateways. Without settings REST is off. */

@@ -45,7 +45,7 @@ import { tryLoginService } from "../logins/service-trial.ts";
 import type { Materializer } from "../materializer/materializer.ts";
 import { socketWarnings } from "../pooler/local-socket.ts";
 import type { Pooler } from "../pooler/pooler.ts";
-import { gatewayHandlers } from "../pooler/recorded-gateway.ts";
+import { certificateWarnings, gatewayHandlers } from "../pooler/recorded-gateway.ts";
 import { seal, unseal } from "../pooler/sealed.ts";
 import type { GrowthService } from "../shards/growth-service.ts";
 import type { ShardRole } from "../shards/shard-role.ts";
@@ -179,6 +179,7 @@ function describer({
         ...membership.warnings,
         ...suspender.warnings,
         ...node.accessLines.warnings,
+        ...certificateWarnings(config, recordStore.record, node.status().state === "leader"),
         ...warnings,
         ...asShard.warnings,
         ...gatewayWarnings(),

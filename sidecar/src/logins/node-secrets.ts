@@ -20,7 +20,7 @@ import { manage, type OperationHandlers, type RequestOf } from "@quorate/proto/m
 import { peerAddresses } from "../backup/peers.ts";
 import { resealed } from "../backup/recorded-settings.ts";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
-import { seal, unseal } from "../pooler/sealed.ts";
+import { openCertificate, seal, sealCertificate, unseal } from "../pooler/sealed.ts";
 import type { SidecarNode } from "../sidecar-node.ts";
 import { writeLoginFiles } from "./login-files.ts";
 import { resealedLogins } from "./recorded-logins.ts";
@@ -170,7 +170,9 @@ export class NodeSecrets {
         record.logins && { logins: resealedLogins(config, record.logins, value) };
       const imports = name === "replication" &&
         record.importKey !== undefined && { importKey: sealedImportKey(config, record.importKey, value) };
-      return { invitations, record: { ...record, ...rest, ...backup, ...logins, ...imports, secrets } };
+      const shown = name === "gateway" ? openCertificate(config, record.certificate) : undefined;
+      const certificate = shown && { certificate: sealCertificate(shown, value) };
+      return { invitations, record: { ...record, ...certificate, ...rest, ...backup, ...logins, ...imports, secrets } };
     });
   }
 }

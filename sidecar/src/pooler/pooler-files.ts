@@ -15,6 +15,8 @@ export const poolerFiles = {
   ca: "ca.pem",
   cert: "cert.pem",
   key: "key.pem",
+  /** The company's certificate and key. They are in one file, so that a gateway never reads half of a change. */
+  shown: "shown.pem",
 } as const;
 
 export class PoolerFiles {

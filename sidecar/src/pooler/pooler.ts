@@ -49,7 +49,7 @@ import {
   sidecarsOf,
 } from "./pooler-config.ts";
 import { PoolerFiles, poolerFiles } from "./pooler-files.ts";
-import { unseal } from "./sealed.ts";
+import { openCertificate, unseal } from "./sealed.ts";
 import { type SlowTakeover, slowTakeoverOf } from "./slow-takeover.ts";
 
 export const gatewayMain: string = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
@@ -66,6 +66,7 @@ export type PoolerOptions = {
   readonly status: () => NodeStatus;
   readonly recorded: () => readonly RecordedNode[];
   readonly section: () => RecordedSection;
+  readonly certificate: () => ClusterRecord["certificate"];
   readonly rest: () => ClusterRecord["rest"];
   readonly tracing: () => ClusterRecord["tracing"];
   readonly logins?: () => ClusterRecord["logins"];
@@ -233,9 +234,13 @@ export class Pooler implements Part {
     const tracing = tracingSchema.strip().safeParse(this.#options.tracing()).data;
     const { logins, hasNewPassword } = this.#writeLogins();
     const others = this.#options.shards();
+    const own = poolerConfig(config, this.#sidecars, this.settings);
+    const shown = openCertificate(config, this.#options.certificate());
+    const hasNewCertificate = shown !== undefined && this.#files.write(poolerFiles.shown, shown.cert + shown.key);
     const wanted = {
       ...(this.workers > 1 && { workers: this.workers }),
-      ...poolerConfig(config, this.#sidecars, this.settings),
+      ...own,
+      ...(shown && own.tls && { tls: { ...own.tls, certFile: poolerFiles.shown, keyFile: poolerFiles.shown } }),
       ...(this.#slowTakeover && { drainMs: this.#slowTakeover.drainMs }),
       upgrade: this.#upgrade,
       shards: others && gatewayShardsOf(others),
@@ -246,7 +251,7 @@ export class Pooler implements Part {
     this.#startsWith = [this.#upgrade?.systemIdentifier, this.workers, wanted.transport ?? "auto"].join();
     const text = `${JSON.stringify(wanted, undefined, 2)}\n`;
     const copied = this.#copySecrets();
-    return this.#files.write(poolerFiles.config, text) || copied || hasNewSecrets || hasNewPassword;
+    return this.#files.write(poolerFiles.config, text) || copied || hasNewSecrets || hasNewPassword || hasNewCertificate;
   }
 
   #writeLogins(): { logins?: object | undefined; hasNewPassword: boolean } {

@@ -1,4 +1,7 @@
 /** The gateways' settings in the cluster's record: how they get there from sidecar.json, and on to the other shards. */
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import { certificateWarning } from "@quorate/config/public-certificate.ts";
+import { openCertificate, passwordOf, sealCertificate } from "./sealed.ts";
 import { isDeepStrictEqual } from "node:util";
 import { gatewayFileOf, superseding, takingFiles } from "@quorate/config/gateway-section.ts";
 import { type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";
@@ -36,7 +39,7 @@ export const gatewayHandlers = (
     return {};
   },
 
-  async putGateway({ from, to, supersedes }) {
+  async putGateway({ from, to, supersedes, certificate }) {
     const { version } = await recordStore.change(({ record, invitations }) => {
       const { gateway = {}, names = [] } = record;
       if (from !== undefined && !isDeepStrictEqual({ gateway, names }, from)) {
@@ -45,11 +48,25 @@ export const gatewayHandlers = (
           "concurrent_change",
         );
       }
-      return { invitations, record: superseding({ ...record, ...to }, supersedes) };
+      const shown = certificate !== undefined && {
+        certificate: certificate === null ? undefined : sealCertificate(certificate, passwordOf(config).value),
+      };
+      return { invitations, record: superseding({ ...record, ...to, ...shown }, supersedes) };
     });
     return { version };
   },
 });
+
+/** The leader speaks for all nodes about the certificate itself. */
+export function certificateWarnings(config: SidecarConfig, record: ClusterRecord, leads: boolean): string[] {
+  const { certificate, names = [] } = record;
+  if (certificate !== undefined && openCertificate(config, certificate) === undefined) {
+    return [
+      `it can't open the key of the company's certificate, so clients see its own: run "quorate cluster set certificate=FILE" again`,
+    ];
+  }
+  return [(leads && certificate && certificateWarning(certificate.cert, names, Date.now())) || []].flat();
+}
 
 /** A failure is no problem of its own: until the record has taken a value, `quorate status` warns of it. */
 export async function offerGatewayFile(

@@ -1,5 +1,6 @@
 /** quorate url, quorate psql */
 
+import { manage } from "@quorate/proto/management.ts";
 import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import path from "node:path";
@@ -7,8 +8,8 @@ import { cacheRoot, canRunServers, libpqHost } from "@quorate/common";
 import { findInstalledBuild } from "@quorate/config/builds.ts";
 import { majors } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
-import { type ClusterNode, type Deployment, findNode, type Shard } from "../deployment/deployment.ts";
-import { leaderNode, takeAwakePicture } from "../deployment/observe.ts";
+import { type ClusterNode, clientAddresses, type Deployment, findNode, type Shard } from "../deployment/deployment.ts";
+import { grpcAddress, leaderNode, takeAwakePicture } from "../deployment/observe.ts";
 import { withSocketIn } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
 import { packaged } from "../upgrades/installation.ts";
@@ -21,6 +22,8 @@ export type TargetOptions = {
   readonly shard?: string;
   readonly allGateways?: boolean;
 };
+
+const askTimeoutMs = 3_000;
 
 /** Without it a shard refuses its sharded tables to all but gateways. */
 const oneShard = "-c quorate_sharding.one_shard=on";
@@ -63,6 +66,19 @@ async function chooseNode(cluster: Deployment, { role, node }: TargetOptions): P
   return findNode(cluster, follower.id);
 }
 
+const proofByPassword = "sslmode=require&channel_binding=require";
+
+/** The company's certificate isn't for the nodes' addresses, so the gateway proves that it has the password's verifier. */
+async function fitToCertificate(cluster: Deployment, url: string | undefined): Promise<string | undefined> {
+  const byAuthority = /sslmode=verify-full&sslrootcert=[^&]*/;
+  if (!byAuthority.test(url ?? "") || clientAddresses(cluster) === undefined) {
+    return url;
+  }
+  const ask = (node: ClusterNode) => manage(grpcAddress(node), "record", {}, askTimeoutMs);
+  const record = await Promise.any(cluster.file.nodes.map(ask)).catch(() => undefined);
+  return record?.certificate === undefined ? url : url?.replace(byAuthority, proofByPassword);
+}
+
 async function wantedUrl(cluster: Deployment, options: TargetOptions & { all?: boolean }): Promise<string> {
   const isForAll = isForAllShards(cluster, options);
   const connections = cluster.provider.connections(cluster);
@@ -72,7 +88,7 @@ async function wantedUrl(cluster: Deployment, options: TargetOptions & { all?: b
   }
   if ((options.role ?? options.node ?? options.shard) === undefined) {
     return (
-      (await connections.gatewayUrl(options.allGateways)) ?? connections.nodeUrl(await leaderNode(cluster))
+      (await fitToCertificate(cluster, await connections.gatewayUrl(options.allGateways))) ?? connections.nodeUrl(await leaderNode(cluster))
     );
   }
   return connections.nodeUrl(await chooseNode(cluster, options));
@@ -140,7 +156,7 @@ export async function psql(
     const [, hosts = "", query = ""] = /@([^@/]+)\/[^?]*(.*)$/.exec(await wantedUrl(cluster, {})) ?? [];
     const place = { PGHOST: hosts.replaceAll(/:\d+/g, ""), PGPORT: hosts.replaceAll(/[^,]*:/g, "") };
     // The gateway then proves that it has the password's verifier, so any authority may sign its certificate.
-    return process.env["QUORATE_GATEWAY_PROOF"] === "password"
+    return process.env["QUORATE_GATEWAY_PROOF"] === "password" || query.includes(proofByPassword)
       ? psqlAsApp(cluster, args, { ...place, PGSSLMODE: "require", PGCHANNELBINDING: "require" }, false)
       : psqlAsApp(cluster, args, place, new URLSearchParams(query).has("sslmode"));
   }

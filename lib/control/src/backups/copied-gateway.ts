@@ -21,7 +21,10 @@ export async function recordOfCopy(client: ReplayClient): Promise<ClusterRecord 
 
 /** The record of release 0.4 has no rules, but a file in its data has. Earlier backups lack that, too. */
 export async function copyGatewaySection(client: ReplayClient, into: SidecarConfig): Promise<CopiedSection> {
-  const { gateway, names } = (await recordOfCopy(client)) ?? {};
+  const { gateway, names, certificate } = (await recordOfCopy(client)) ?? {};
+  if (certificate !== undefined) {
+    warn(`The copy can't open the key of the company's certificate: run "quorate cluster set certificate=FILE" for it.`);
+  }
   const file = path.join(nodePaths(into.dir).dataNew, accessFile);
   const text = gateway ? undefined : await readFile(file, "utf8").catch(ifAbsent);
   const isDefault = text === undefined || linesOfFile(text).join() === hbaOfNode(into, {}).join();

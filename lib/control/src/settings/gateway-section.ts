@@ -1,5 +1,6 @@
-/** Reads and changes the gateways' settings and the cluster's public names, which are in the cluster's record. */
+/** Reads and changes the gateways' settings, the public names and the certificate for clients, which are in the cluster's record. */
 
+import { checkedCertificate, type PublicCertificate, summaryOf, whyNotForNames } from "@quorate/config/public-certificate.ts";
 import { isDeepStrictEqual } from "node:util";
 import { conditionOf, isHostName } from "@quorate/common";
 import { type GatewayFile, onlyKeys } from "@quorate/config/gateway-section.ts";
@@ -13,13 +14,23 @@ import { bad, cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
 import { putSectionsInFile } from "./gateway-settings.ts";
 
-export type GatewaySection = { readonly gateway: PoolerSettings; readonly names: readonly string[] };
+export type GatewaySection = {
+  readonly gateway: PoolerSettings;
+  readonly names: readonly string[];
+  /** The chain of the company's certificate, as PEM. Its key can't be read. */
+  readonly certificate?: string | undefined;
+};
 
 /** A field that is given replaces the whole present value. One that is left out stays. */
-export type WantedSection = { readonly gateway?: unknown; readonly names?: unknown };
+export type WantedSection = {
+  readonly gateway?: unknown;
+  readonly names?: unknown;
+  /** Null: clients see the nodes' own certificates. */
+  readonly certificate?: PublicCertificate | null | undefined;
+};
 
 export type Difference = {
-  /** Like `gateway.pool.size`, `gateway.access` or `names`. A list is one value. */
+  /** Like `gateway.pool.size`, `gateway.access`, `names` or `certificate`. A list is one value. */
   readonly key: string;
   /** Undefined: it isn't set. */
   readonly old: unknown;
@@ -64,8 +75,21 @@ export function differencesOf(key: string, old: unknown, fresh: unknown): Differ
 }
 
 export async function readGatewaySection(cluster: Shard): Promise<GatewaySection> {
-  const { gateway = {}, names = [] } = await askLeader(cluster, "record", {});
-  return { gateway, names };
+  const { gateway = {}, names = [], certificate } = await askLeader(cluster, "record", {});
+  return { gateway, names, certificate: certificate?.cert };
+}
+
+function checked({ file }: Shard, given: PublicCertificate, names: readonly string[]): PublicCertificate {
+  if (file.tls === undefined || file.nodes.every(({ ports }) => ports.pooler === undefined)) {
+    throw bad(
+      "the nodes of this cluster have no gateways with TLS: set tls in gateway.json, or tls.secret on Kubernetes",
+    );
+  }
+  const result = names.length === 0 ? "the cluster has no public names: set names, too" : checkedCertificate(given, Date.now());
+  if (typeof result === "string") {
+    throw bad(`certificate: ${result}. Nothing was changed`);
+  }
+  return result;
 }
 
 /** Of the nodes that answer. */
@@ -106,9 +130,15 @@ export async function changeGatewaySection(
     throw bad(`${problems.join("; ")}. Nothing was changed`);
   }
   const shards = await coveredShards(cluster);
-  const { gateway, names } = await readGatewaySection(cluster);
+  const { gateway, names, certificate: oldChain } = await readGatewaySection(cluster);
   const from = { gateway, names: [...names] };
   const to = { gateway: data.gateway ?? gateway, names: [...new Set(data.names ?? names)] };
+  const certificate = wanted.certificate && checked(cluster, wanted.certificate, to.names);
+  const chain = certificate === undefined ? oldChain : certificate?.cert;
+  const uncovered = chain && (certificate ?? data.names) && whyNotForNames(chain, to.names);
+  if (uncovered) {
+    throw bad(`${uncovered}. Nothing was changed`);
+  }
   const values: Readonly<Record<string, unknown>> = to.gateway;
   const isReplaced = (key: string): boolean =>
     key === "names" ? data.names !== undefined : data.gateway !== undefined && (keys?.includes(key) ?? true);
@@ -117,6 +147,7 @@ export async function changeGatewaySection(
   const differences = [
     ...differencesOf("gateway", from.gateway, to.gateway),
     ...differencesOf("names", from.names, to.names),
+    ...differencesOf("certificate", oldChain && summaryOf(oldChain), chain && summaryOf(chain)),
     ...supersedes.flatMap(({ node, pending: { names: _, ...own } }) =>
       Object.entries(own)
         .flatMap(([key, value]) => differencesOf(`gateway.${key}`, value, values[key]))
@@ -128,8 +159,8 @@ export async function changeGatewaySection(
     return differences;
   }
   // The first shard's leader passes its values on, so it comes first. An interrupted change is finished by that.
-  for (const [at, shard] of differences.length > 0 ? shards.entries() : []) {
-    const change = at === 0 ? { from, to, supersedes } : { to, supersedes: [] };
+  for (const [at, shard] of differences.length > 0 || certificate ? shards.entries() : []) {
+    const change = at === 0 ? { from, to, supersedes, certificate } : { to, supersedes: [] };
     await awaitLoaded(shard, (await askLeader(shard, "putGateway", change)).version);
   }
   const changed = differences.flatMap(({ key }) => key.split(".")[1] ?? []);

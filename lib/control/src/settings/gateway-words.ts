@@ -1,6 +1,9 @@
 /** The gateways' settings in `cluster set` and `cluster settings`, where they are written as `gateway.pool.size=50`. */
 
-import { parseJsonText } from "@quorate/common";
+import { existsSync } from "node:fs";
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
+import { summaryOf } from "@quorate/config/public-certificate.ts";
+import { parseJsonText, readTextFile } from "@quorate/common";
 import { poolerPaths } from "@quorate/config/pooler-settings.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { bad } from "../error-codes.ts";
@@ -17,7 +20,7 @@ import {
 
 type Words = { readonly value: Readonly<Record<string, string>>; readonly unset: readonly string[] };
 
-export const isOfGateways = (name: string): boolean => /^(names$|gateway\.)/i.test(name);
+export const isOfGateways = (name: string): boolean => /^(names$|certificate(\.key)?$|gateway\.)/i.test(name);
 
 /** The command line has put the name into lower case, as PostgreSQL's settings need it. */
 function pathOf(name: string): string[] {
@@ -41,6 +44,9 @@ export function withWords(
       names = text?.split(",").flatMap((each) => each.trim() || []) ?? [];
       continue;
     }
+    if (/^certificate/i.test(name)) {
+      continue;
+    }
     const [key = "", inner] = pathOf(name);
     const plain = text?.trim();
     const given = plain && /^([[{"]|(-?\d+|true|false)$)/.test(plain) ? parseJsonText(plain, name) : plain;
@@ -50,6 +56,18 @@ export function withWords(
     keys.push(key);
   }
   return { gateway: wanted, names, keys };
+}
+
+/** The values are names of files. Without `certificate.key`, the key is in the certificate's file. */
+function certificateIn({ value, unset }: Words): WantedSection["certificate"] {
+  const { certificate: file, "certificate.key": keyFile = file } = value;
+  if (keyFile === undefined) {
+    return unset.some((name) => /^certificate/i.test(name)) ? null : undefined;
+  }
+  if (file === undefined || [file, keyFile].some((each) => !existsSync(each))) {
+    throw bad("certificate and certificate.key must name files, like certificate=cert.pem certificate.key=key.pem");
+  }
+  return { cert: readTextFile(file), key: readTextFile(keyFile) };
 }
 
 const shown = (value: unknown): string => JSON.stringify(value) ?? "not set";
@@ -73,7 +91,8 @@ export async function setByWords(
     );
   }
   const { keys, ...wanted } = withWords(await readGatewaySection(cluster), words);
-  const lines = (await changeGatewaySection(cluster, wanted, { dryRun, keys })).map(differenceLine);
+  const certificate = certificateIn(words);
+  const lines = (await changeGatewaySection(cluster, { ...wanted, certificate }, { dryRun, keys })).map(differenceLine);
   if (dryRun === true && lines.length > 0) {
     return showSteps(lines);
   }
@@ -81,13 +100,8 @@ export async function setByWords(
   return { steps: lines };
 }
 
-export const sectionLines = ({
-  gateway = {},
-  names = [],
-}: {
-  gateway?: unknown;
-  names?: unknown[] | undefined;
-}): string[] => [
+export const sectionLines = ({ gateway = {}, names = [], certificate }: ClusterRecord): string[] => [
   ...differencesOf("gateway", {}, gateway).map(({ key, new: value }) => `${key} = ${shown(value)}`),
   ...(names.length === 0 ? [] : [`names = ${names.join()}`]),
+  ...(certificate === undefined ? [] : [`certificate = ${summaryOf(certificate.cert)}`]),
 ];
