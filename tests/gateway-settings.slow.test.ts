@@ -1,8 +1,9 @@
 /** The gateways' settings and the public names belong to the cluster, and one list of rules guards every port. */
-import path from "node:path";
+
 import { X509Certificate } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { Socket } from "node:net";
+import path from "node:path";
 import { certify, messageOf, newAuthority, newKey, run } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import t from "tap";
@@ -97,9 +98,16 @@ await t.test("clients see the company's certificate, and the cluster's programs 
   const login = { host: "127.0.0.1", port: on.port(2), user: "app", database: "app" };
   const password = (await on.done(1, "secret app")).trim();
   const ssl = { ca: company.cert, servername: "sql.example.com" };
-  const verifies = () => withClient({ ...login, password, ssl }, (client) => client.query("select")).then(Boolean);
-  await on.done(1, `cluster set gateway.access=${JSON.stringify([{ user: "app", address: "127.0.0.1", action: "allow" }, ...access])}`);
-  t.match((await on.run(1, await issue("other.pem", "other.example.com", 90))).stderr, /doesn't cover .* sql.example.com/);
+  const verifies = () =>
+    withClient({ ...login, password, ssl }, (client) => client.query("select")).then(Boolean);
+  await on.done(
+    1,
+    `cluster set gateway.access=${JSON.stringify([{ user: "app", address: "127.0.0.1", action: "allow" }, ...access])}`,
+  );
+  t.match(
+    (await on.run(1, await issue("other.pem", "other.example.com", 90))).stderr,
+    /doesn't cover .* sql.example.com/,
+  );
   await t.rejects(verifies(), /certificate/);
   await on.done(1, await issue("short.pem", "sql.example.com", 5));
   await on.until("the company's certificate", verifies);
@@ -126,7 +134,10 @@ await t.test("an operator's lines are exceptions, but not for the built-in role"
 
 await t.test("an edit of sidecar.json counts on its machine until the cluster replaces it", async (t) => {
   await on.powerOff(2);
-  const edited = { ...JSON.parse(on.text(2, "sidecar.json")), pooler: { access: [{ user: "bob", action: "allow" }] } };
+  const edited = {
+    ...JSON.parse(on.text(2, "sidecar.json")),
+    pooler: { access: [{ user: "bob", action: "allow" }] },
+  };
   writeFileSync(on.file(2, "sidecar.json"), JSON.stringify(edited));
   on.boot(2);
   await becomes(2, "bob", street, /^in$/);

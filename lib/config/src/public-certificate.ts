@@ -20,9 +20,12 @@ export function summaryOf(cert: string): string {
 export function whyNotForNames(cert: string, names: readonly string[]): string | undefined {
   const leaf = new X509Certificate(cert);
   const lacking = names.filter(
-    (name) => (isIP(name) === 0 ? leaf.checkHost(name.replace("*", "any-name")) : leaf.checkIP(name)) === undefined,
+    (name) =>
+      (isIP(name) === 0 ? leaf.checkHost(name.replace("*", "any-name")) : leaf.checkIP(name)) === undefined,
   );
-  return lacking.length === 0 ? undefined : `the certificate doesn't cover the public name ${lacking.join(", ")}`;
+  return lacking.length === 0
+    ? undefined
+    : `the certificate doesn't cover the public name ${lacking.join(", ")}`;
 }
 
 /** One text may have both parts. Returns each part alone, or else what is wrong, which never quotes the texts. */
@@ -38,7 +41,9 @@ export function checkedCertificate(given: PublicCertificate, nowMs: number): Pub
     // The next lines tell which part it was.
   }
   if (leaf === undefined || key === undefined) {
-    return leaf === undefined ? "there is no certificate in PEM format" : "there is no private key in PEM format without a passphrase";
+    return leaf === undefined
+      ? "there is no certificate in PEM format"
+      : "there is no private key in PEM format without a passphrase";
   }
   if (!leaf.checkPrivateKey(key)) {
     return "the key doesn't belong to the first certificate, which must be the gateways' own";
@@ -56,7 +61,11 @@ export function checkedCertificate(given: PublicCertificate, nowMs: number): Pub
 }
 
 /** For `quorate status`. */
-export function certificateWarning(cert: string, names: readonly string[], nowMs: number): string | undefined {
+export function certificateWarning(
+  cert: string,
+  names: readonly string[],
+  nowMs: number,
+): string | undefined {
   const { validToDate } = new X509Certificate(cert);
   const leftMs = validToDate.getTime() - nowMs;
   const why =

@@ -20,6 +20,8 @@ async function restored(gateway: object | undefined, lines?: string): Promise<un
 t.test("a copy has the record's rules, or else those that release 0.4 kept in a file", async (t) => {
   t.equal(await restored(undefined), undefined, "release 0.3");
   t.equal(await restored(undefined, "hostssl all all all scram-sha-256\n"), undefined, "the default");
-  t.match(await restored(undefined, "host all ada all reject\n"), { access: [{ user: ["ada"], action: "reject" }] });
+  t.match(await restored(undefined, "host all ada all reject\n"), {
+    access: [{ user: ["ada"], action: "reject" }],
+  });
   t.same(await restored({ workers: 2 }), { workers: 2 }, "the file is older than the record");
 });

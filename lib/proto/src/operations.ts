@@ -175,9 +175,13 @@ export const operations = {
   takeGatewayFiles: [nothing, nothing],
   /** On the leader, if the values are still `from`. Those of `supersedes` no longer count on their machines. */
   putGateway: [
-    z.object({ from: gatewaySection.optional(), to: gatewaySection, supersedes: z.array(gatewayFileSchema),
- /** Null removes it. Absent: it stays. */
- certificate: z.object({ cert: z.string(), key: z.string() }).nullish() }),
+    z.object({
+      from: gatewaySection.optional(),
+      to: gatewaySection,
+      supersedes: z.array(gatewayFileSchema),
+      /** Null removes it. Absent: it stays. */
+      certificate: z.object({ cert: z.string(), key: z.string() }).nullish(),
+    }),
     z.object({ version: z.number() }),
   ],
   /** On the leader. */

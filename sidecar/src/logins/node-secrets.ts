@@ -172,7 +172,10 @@ export class NodeSecrets {
         record.importKey !== undefined && { importKey: sealedImportKey(config, record.importKey, value) };
       const shown = name === "gateway" ? openCertificate(config, record.certificate) : undefined;
       const certificate = shown && { certificate: sealCertificate(shown, value) };
-      return { invitations, record: { ...record, ...certificate, ...rest, ...backup, ...logins, ...imports, secrets } };
+      return {
+        invitations,
+        record: { ...record, ...certificate, ...rest, ...backup, ...logins, ...imports, secrets },
+      };
     });
   }
 }

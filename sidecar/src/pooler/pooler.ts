@@ -236,11 +236,13 @@ export class Pooler implements Part {
     const others = this.#options.shards();
     const own = poolerConfig(config, this.#sidecars, this.settings);
     const shown = openCertificate(config, this.#options.certificate());
-    const hasNewCertificate = shown !== undefined && this.#files.write(poolerFiles.shown, shown.cert + shown.key);
+    const hasNewCertificate =
+      shown !== undefined && this.#files.write(poolerFiles.shown, shown.cert + shown.key);
     const wanted = {
       ...(this.workers > 1 && { workers: this.workers }),
       ...own,
-      ...(shown && own.tls && { tls: { ...own.tls, certFile: poolerFiles.shown, keyFile: poolerFiles.shown } }),
+      ...(shown &&
+        own.tls && { tls: { ...own.tls, certFile: poolerFiles.shown, keyFile: poolerFiles.shown } }),
       ...(this.#slowTakeover && { drainMs: this.#slowTakeover.drainMs }),
       upgrade: this.#upgrade,
       shards: others && gatewayShardsOf(others),
@@ -251,7 +253,13 @@ export class Pooler implements Part {
     this.#startsWith = [this.#upgrade?.systemIdentifier, this.workers, wanted.transport ?? "auto"].join();
     const text = `${JSON.stringify(wanted, undefined, 2)}\n`;
     const copied = this.#copySecrets();
-    return this.#files.write(poolerFiles.config, text) || copied || hasNewSecrets || hasNewPassword || hasNewCertificate;
+    return (
+      this.#files.write(poolerFiles.config, text) ||
+      copied ||
+      hasNewSecrets ||
+      hasNewPassword ||
+      hasNewCertificate
+    );
   }
 
   #writeLogins(): { logins?: object | undefined; hasNewPassword: boolean } {

@@ -1,14 +1,15 @@
 /** The gateways' settings in the cluster's record: how they get there from sidecar.json, and on to the other shards. */
-import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
-import { certificateWarning } from "@quorate/config/public-certificate.ts";
-import { openCertificate, passwordOf, sealCertificate } from "./sealed.ts";
+
 import { isDeepStrictEqual } from "node:util";
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { gatewayFileOf, superseding, takingFiles } from "@quorate/config/gateway-section.ts";
+import { certificateWarning } from "@quorate/config/public-certificate.ts";
 import { type ShardPlace, sidecarAddress } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage, type OperationHandlers } from "@quorate/proto/management.ts";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import { asOperator } from "../trust/certificate-manager.ts";
+import { openCertificate, passwordOf, sealCertificate } from "./sealed.ts";
 
 const askTimeoutMs = 3_000;
 
@@ -49,7 +50,8 @@ export const gatewayHandlers = (
         );
       }
       const shown = certificate !== undefined && {
-        certificate: certificate === null ? undefined : sealCertificate(certificate, passwordOf(config).value),
+        certificate:
+          certificate === null ? undefined : sealCertificate(certificate, passwordOf(config).value),
       };
       return { invitations, record: superseding({ ...record, ...to, ...shown }, supersedes) };
     });

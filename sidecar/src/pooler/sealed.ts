@@ -1,11 +1,12 @@
 /** The secrets of REST, and the key of the company's certificate, in the cluster's record, sealed with the gateways' password. */
+
+import { SecretFile } from "@quorate/common";
 import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import type { PublicCertificate } from "@quorate/config/public-certificate.ts";
-import { z } from "zod";
-import { SecretFile } from "@quorate/common";
 import { type RestSecrets, restSecretsSchema } from "@quorate/config/rest-config.ts";
 import { openWith, sealWith } from "@quorate/config/sealing.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
+import { z } from "zod";
 
 export function passwordOf({ gateway }: SidecarConfig): SecretFile {
   if (gateway === undefined) {

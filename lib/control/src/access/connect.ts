@@ -1,6 +1,5 @@
 /** quorate url, quorate psql */
 
-import { manage } from "@quorate/proto/management.ts";
 import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import path from "node:path";
@@ -8,7 +7,14 @@ import { cacheRoot, canRunServers, libpqHost } from "@quorate/common";
 import { findInstalledBuild } from "@quorate/config/builds.ts";
 import { majors } from "@quorate/config/majors.ts";
 import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
-import { type ClusterNode, clientAddresses, type Deployment, findNode, type Shard } from "../deployment/deployment.ts";
+import { manage } from "@quorate/proto/management.ts";
+import {
+  type ClusterNode,
+  clientAddresses,
+  type Deployment,
+  findNode,
+  type Shard,
+} from "../deployment/deployment.ts";
 import { grpcAddress, leaderNode, takeAwakePicture } from "../deployment/observe.ts";
 import { withSocketIn } from "../deployment/superuser.ts";
 import { cliErrors } from "../error-codes.ts";
@@ -88,7 +94,8 @@ async function wantedUrl(cluster: Deployment, options: TargetOptions & { all?: b
   }
   if ((options.role ?? options.node ?? options.shard) === undefined) {
     return (
-      (await fitToCertificate(cluster, await connections.gatewayUrl(options.allGateways))) ?? connections.nodeUrl(await leaderNode(cluster))
+      (await fitToCertificate(cluster, await connections.gatewayUrl(options.allGateways))) ??
+      connections.nodeUrl(await leaderNode(cluster))
     );
   }
   return connections.nodeUrl(await chooseNode(cluster, options));

@@ -23,7 +23,9 @@ export async function recordOfCopy(client: ReplayClient): Promise<ClusterRecord 
 export async function copyGatewaySection(client: ReplayClient, into: SidecarConfig): Promise<CopiedSection> {
   const { gateway, names, certificate } = (await recordOfCopy(client)) ?? {};
   if (certificate !== undefined) {
-    warn(`The copy can't open the key of the company's certificate: run "quorate cluster set certificate=FILE" for it.`);
+    warn(
+      `The copy can't open the key of the company's certificate: run "quorate cluster set certificate=FILE" for it.`,
+    );
   }
   const file = path.join(nodePaths(into.dir).dataNew, accessFile);
   const text = gateway ? undefined : await readFile(file, "utf8").catch(ifAbsent);

@@ -1,10 +1,15 @@
 /** Reads and changes the gateways' settings, the public names and the certificate for clients, which are in the cluster's record. */
 
-import { checkedCertificate, type PublicCertificate, summaryOf, whyNotForNames } from "@quorate/config/public-certificate.ts";
 import { isDeepStrictEqual } from "node:util";
 import { conditionOf, isHostName } from "@quorate/common";
 import { type GatewayFile, onlyKeys } from "@quorate/config/gateway-section.ts";
 import { type PoolerSettings, poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
+import {
+  checkedCertificate,
+  type PublicCertificate,
+  summaryOf,
+  whyNotForNames,
+} from "@quorate/config/public-certificate.ts";
 import { manage } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type Deployment, processesOf, type Shard } from "../deployment/deployment.ts";
@@ -85,7 +90,10 @@ function checked({ file }: Shard, given: PublicCertificate, names: readonly stri
       "the nodes of this cluster have no gateways with TLS: set tls in gateway.json, or tls.secret on Kubernetes",
     );
   }
-  const result = names.length === 0 ? "the cluster has no public names: set names, too" : checkedCertificate(given, Date.now());
+  const result =
+    names.length === 0
+      ? "the cluster has no public names: set names, too"
+      : checkedCertificate(given, Date.now());
   if (typeof result === "string") {
     throw bad(`certificate: ${result}. Nothing was changed`);
   }

@@ -1,10 +1,10 @@
 /** The gateways' settings in `cluster set` and `cluster settings`, where they are written as `gateway.pool.size=50`. */
 
 import { existsSync } from "node:fs";
-import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
-import { summaryOf } from "@quorate/config/public-certificate.ts";
 import { parseJsonText, readTextFile } from "@quorate/common";
+import type { ClusterRecord } from "@quorate/config/cluster-record.ts";
 import { poolerPaths } from "@quorate/config/pooler-settings.ts";
+import { summaryOf } from "@quorate/config/public-certificate.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { bad } from "../error-codes.ts";
 import { say, showSteps } from "../report.ts";
@@ -65,7 +65,9 @@ function certificateIn({ value, unset }: Words): WantedSection["certificate"] {
     return unset.some((name) => /^certificate/i.test(name)) ? null : undefined;
   }
   if (file === undefined || [file, keyFile].some((each) => !existsSync(each))) {
-    throw bad("certificate and certificate.key must name files, like certificate=cert.pem certificate.key=key.pem");
+    throw bad(
+      "certificate and certificate.key must name files, like certificate=cert.pem certificate.key=key.pem",
+    );
   }
   return { cert: readTextFile(file), key: readTextFile(keyFile) };
 }
@@ -92,7 +94,9 @@ export async function setByWords(
   }
   const { keys, ...wanted } = withWords(await readGatewaySection(cluster), words);
   const certificate = certificateIn(words);
-  const lines = (await changeGatewaySection(cluster, { ...wanted, certificate }, { dryRun, keys })).map(differenceLine);
+  const lines = (await changeGatewaySection(cluster, { ...wanted, certificate }, { dryRun, keys })).map(
+    differenceLine,
+  );
   if (dryRun === true && lines.length > 0) {
     return showSteps(lines);
   }
