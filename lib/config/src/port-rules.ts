@@ -17,10 +17,10 @@ export type Guard = {
   readonly needsTls: boolean;
 };
 
-const atom = String.raw`(?:[\w @.,:/-]|\\[dws.$^*+?()[\]{}|\\]|\[\^?[\w@.]+(?:-\w[\w@.]*)*-?\])`;
-const repeat = String.raw`(?:[*+?]|\{\d{1,2}(?:,\d{0,2})?\})?`;
+const atom = String.raw`(?:[\w @.,:/-]|\\[dws.$^*+?()[\]{}|\\]|\[\^?(?:\w-\w|[\w@.])+-?\])`;
+const repeat = String.raw`(?:[*+?]|\{\d(?:,\d?)?\})?`;
 const branches = `(?:[$^|]|${atom}${repeat})*`;
-const plainPattern = new RegExp(String.raw`^/(?:[$^|]|(?:${atom}|\(${branches}\))${repeat})+$`);
+const plainPattern = new RegExp(String.raw`^/(?:[$^|]|${atom}${repeat}|\(${branches}\)[*+?]?)+$`);
 
 /** One pattern that PostgreSQL can't compile would keep it from starting, so it gets only those of a simple form. */
 function isExpressible(name: string): boolean {

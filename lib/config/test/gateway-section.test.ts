@@ -91,7 +91,7 @@ t.test("what a line can't say keeps direct clients out, and leaves the gateways 
   const direct = (access: object[], only?: string[]): string[] =>
     linesOf(access, only).filter((line) => !/samehost|10\.0\.1\.2/.test(line));
   const none = "host all all all reject";
-  for (const user of ["/(?<n>a)", "/a{2,1}", "/[z-a]", "/a**", "/^*", "/(a", "/\\p{L}", "a\nb"]) {
+  for (const user of ["/(?<n>a)", "/a{2,1}", "/[z-a]", "/[a-c-e]", "/^*", "/(a", "/\\p{L}", "a\nb"]) {
     t.same(direct([{ user, action: "allow" }]), [none], user);
     t.same(direct([{ user, action: "reject" }]), [none, none]);
     t.equal(linesOf([{ user, action: "allow" }])[0], "host all all samehost ok");

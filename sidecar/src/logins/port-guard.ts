@@ -75,7 +75,8 @@ export class PortGuard {
 
   /** `peer` is an address with its port. Returns true if Postgres must load its rules again. */
   noteGateway(peer: string, ended: AbortSignal): boolean {
-    const address = peer.replace(/^::ffff:(?=\d+\.)|(%.*)?:\d+$/g, "");
+    const [host = ""] = peer.slice(0, peer.lastIndexOf(":")).split("%", 1);
+    const address = host.includes(".") ? host.replace("::ffff:", "") : host;
     if (isIP(address) === 0) {
       return false;
     }
