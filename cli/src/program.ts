@@ -351,10 +351,19 @@ function addRestore(program: Command): void {
   clusterCommand(
     program,
     "restore",
-    "restore this cluster's backups into a new cluster (point-in-time recovery), without changing this cluster",
-    'quorate restore --to-time "2026-11-21 13:05:31" --into /srv/restored',
+    "point-in-time recovery: restore one table or database into this cluster under a new name, or all data into a new cluster",
+    'quorate restore --to-time "2026-11-21 13:05:31" --database shop --table orders',
   )
     .argument("[target]", 'the word "latest", to restore everything that is in the WAL archive')
+    .addOption(
+      new Option("--table <name>", "restore only this table, written as in SQL").conflicts("fromBackup"),
+    )
+    .addOption(
+      new Option(
+        "--database <name>",
+        "restore only this database, or take --table from it (default there: the cluster's first database)",
+      ).conflicts("fromBackup"),
+    )
     .option("--into <directory>", "the directory of the new cluster")
     .option(
       "--to-time <time>",
@@ -372,8 +381,8 @@ function addRestore(program: Command): void {
       positiveInteger,
     )
     .option(
-      "--name <cluster>",
-      "the name of the new cluster (default: this cluster's name, followed by -restored)",
+      "--name <name>",
+      "the name of the new table, database or cluster (default: the old name, followed by _restored or for a cluster -restored)",
     )
     .addOption(
       new Option(
@@ -396,7 +405,8 @@ function addRestore(program: Command): void {
     .option("--dry-run", "show which backup and which WAL would be used, and change nothing")
     .option("--json", "print the result as a JSON object")
     .action(async (word: string | undefined, { set: _, ...options }) => {
-      const name = options.fromBackup === undefined ? "restore" : "restore --from-backup";
+      const whole = options.fromBackup === undefined ? "restore" : "restore --from-backup";
+      const name = (options.table ?? options.database) === undefined ? whole : "restore --database";
       await run(name, { ...options, word }).catch((error: unknown) => {
         const advice =
           'If the cluster is lost, add --from-backup FILE with the saved output of "quorate secret backup" (docs/backup.md)';

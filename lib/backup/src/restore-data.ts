@@ -41,8 +41,10 @@ export type RestoreDataOptions = {
   readonly onProgress: (progress: RestoreProgress) => void;
   /** With the restored server, before it is stopped. */
   readonly work?: (client: ReplayClient, signal: AbortSignal) => Promise<void>;
-  /** What the copy is for, if it has no room. */
-  readonly room?: Omit<PlannedCopy, "directory" | "bytes">;
+  /** What the copy is for, if it has no room. `bytes`: an estimate, if not the whole backup is restored. */
+  readonly room?: Omit<PlannedCopy, "directory" | "bytes"> & { readonly bytes?: number };
+  /** By its name in the backup. The users' other databases get empty files, and can't be opened. */
+  readonly onlyDatabase?: string;
 };
 
 export type RestoreProgress =
@@ -59,7 +61,15 @@ export function parsePercent(chunk: string): number | null {
 export async function restoreFiles(
   options: Pick<
     RestoreDataOptions,
-    "pgbackrest" | "data" | "tablespaces" | "owner" | "source" | "signal" | "onProgress" | "niceness"
+    | "pgbackrest"
+    | "data"
+    | "tablespaces"
+    | "owner"
+    | "source"
+    | "signal"
+    | "onProgress"
+    | "niceness"
+    | "onlyDatabase"
   >,
 ): Promise<void> {
   const { pgbackrest, data, tablespaces, owner, source, signal, niceness, onProgress } = options;
@@ -82,6 +92,7 @@ export async function restoreFiles(
       // Otherwise pgBackRest refuses a backup that is not in the history of the highest timeline.
       "--target-timeline=current",
       ...(backup.damaged ? await pgbackrest.optionsForDamage() : []),
+      ...(options.onlyDatabase === undefined ? [] : [`--db-include=${options.onlyDatabase}`]),
       `--tablespace-map-all=${tablespaces}`,
       "--log-level-console=detail",
       "restore",
@@ -158,7 +169,7 @@ const walSegments = 2;
  */
 export function restoreData(options: RestoreDataOptions): Promise<"target" | "archive"> {
   const { room = { what: "the restore" }, data: directory, source, work } = options;
-  const bytes = source.plan.backup.databaseBytes + walSegments * defaultSegmentBytes;
+  const bytes = (room.bytes ?? source.plan.backup.databaseBytes) + walSegments * defaultSegmentBytes;
   return withinRoom({ ...room, directory, bytes }, options.signal, async (signal) => {
     await restoreFiles({ ...options, signal });
     const checkMinor = await minorGuard(options);

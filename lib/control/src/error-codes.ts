@@ -107,6 +107,10 @@ export const cliErrors = defineErrors({
     means: "A node refused a request. The message has the reason.",
     todo: 'Run "quorate status", and fix the reason.',
   },
+  restore_interrupted: {
+    means: "A signal has ended the restore of a table or a database. What was unfinished has been removed.",
+    todo: "Run the command again.",
+  },
   restore_unfinished: {
     means: "A restore into the directory still runs, or was interrupted. Nothing was started.",
     todo: "Wait for the restore. If it no longer runs, remove the directory and restore again.",

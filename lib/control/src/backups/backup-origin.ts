@@ -12,7 +12,7 @@ import { pgbackrestProgram } from "../upgrades/installation.ts";
 import { type BackupSource, withRepository } from "./backup-source.ts";
 import { chosenIn } from "./chosen-repository.ts";
 
-function asOfIn({ asOf }: Shared): { readonly asOf?: Date } {
+function asOfIn({ asOf }: Pick<Shared, "asOf">): { readonly asOf?: Date } {
   if (asOf === undefined) {
     return {};
   }
@@ -25,7 +25,7 @@ function asOfIn({ asOf }: Shared): { readonly asOf?: Date } {
 
 /** `config`: of the node that is made. The secrets are in a temporary directory while `work` runs. */
 export async function withOrigin<T>(
-  origin: Shared,
+  origin: Pick<Shared, "cluster" | "backup" | "secrets" | "asOf">,
   config: SidecarConfig,
   work: (source: BackupSource) => Promise<T>,
 ): Promise<T> {

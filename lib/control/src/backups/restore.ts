@@ -93,7 +93,7 @@ function endOf(word: string | undefined, request: RestoreRequest, nowMs: number)
   return { kind: "latest" };
 }
 
-function describe(target: ReplayTarget): string {
+export function describeTarget(target: ReplayTarget): string {
   switch (target.kind) {
     case "standby":
     case "latest":
@@ -141,7 +141,7 @@ export async function restoreOnMachines(original: Shard, word: string | undefine
     ...given,
   ].join(" ");
   note(
-    `Backup ${plan.backup} and up to ${plan.segments} segments of WAL lead to ${describe(target)}. Nothing is restored yet.`,
+    `Backup ${plan.backup} and up to ${plan.segments} segments of WAL lead to ${describeTarget(target)}. Nothing is restored yet.`,
   );
   if (target.kind === "name") {
     note("Only the restore itself can tell whether the WAL has a point of that name. Otherwise it fails.");
@@ -260,7 +260,9 @@ export function showPlan({ plan, isAbandoned = false }: RestoreSource, request: 
   note(
     `WAL ${plan.firstSegment} … ${plan.lastSegment} (${plan.segments} segments), timeline ${plan.timeline}`,
   );
-  note(`to ${describe(plan.target)}; the archive reaches ${new Date(plan.archivedUntilMs).toISOString()}`);
+  note(
+    `to ${describeTarget(plan.target)}; the archive reaches ${new Date(plan.archivedUntilMs).toISOString()}`,
+  );
   if (isAbandoned && request.dryRun === true) {
     note(abandonedNote(plan.timeline)); // otherwise the restore says it
   }

@@ -146,6 +146,28 @@ export const rows = {
         ),
       ),
   }),
+  "restore --database": row({
+    isOnThisMachine: true,
+    scope: "all",
+    input: { ...restore, table: text, database: text },
+    requires: [
+      byBranch,
+      { capability: "unsharded" },
+      {
+        capability: "unmanaged",
+        instead: "a Restore",
+        refusal: () =>
+          bad("a pod has no room for a second server: apply a Restore, and take the rows from there"),
+      },
+    ],
+    run: (cluster, { repository, ...input }, target) =>
+      endingWithDoubts(() =>
+        inRepository(cluster, repository, async () => {
+          const { restorePart } = await import("../backups/part/restore-part.ts");
+          return restorePart(cluster, input, target, (await intoDirectory()).anyNodeConfig());
+        }),
+      ),
+  }),
   "branch --into": row({
     isOnThisMachine: true,
     scope: "all",

@@ -3,6 +3,7 @@ import { formatMoment, momentExamples, parseMoment } from "@quorate/common";
 import { type PlanFile, readPlan } from "../advisor/plan-file.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { bad, cliErrors } from "../error-codes.ts";
+import { catchSignals, showing } from "../long-work.ts";
 import { counted, note, say } from "../report.ts";
 import { leaderOf } from "../shards/points.ts";
 import { column, Sessions } from "../shards/sessions.ts";
@@ -29,33 +30,6 @@ export type ReplayOptions = {
   readonly role?: string;
   readonly toTime?: string;
 };
-
-const progressMs = 10_000;
-const signals = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
-
-/** Until it is disposed of, a signal doesn't end the process, so that the copies are removed first. */
-function catchSignals(): Disposable & { readonly signal: AbortSignal } {
-  const controller = new AbortController();
-  const abort = (): void =>
-    controller.abort(cliErrors.error("replay_interrupted", "the replay was interrupted"));
-  for (const name of signals) {
-    process.on(name, abort);
-  }
-  return {
-    signal: controller.signal,
-    [Symbol.dispose]() {
-      for (const name of signals) {
-        process.off(name, abort);
-      }
-    },
-  };
-}
-
-/** Says every few seconds how far `work` is. */
-async function showing<T>(progress: () => string, work: Promise<T>): Promise<T> {
-  const timer = setInterval(() => say(`  ${progress() || "still working"}`), progressMs);
-  return work.finally(() => clearInterval(timer));
-}
 
 function momentOf(toTime: string | undefined): string | undefined {
   const moment = toTime === undefined ? undefined : parseMoment(toTime, Date.now());
@@ -144,7 +118,7 @@ export async function replay(
     roles: new Set(roles),
     fromMicros: parseMoment(moment ?? ""),
   };
-  using caught = catchSignals();
+  using caught = catchSignals(cliErrors.error("replay_interrupted", "the replay was interrupted"));
   const { signal } = caught;
   const found = await showing(() => `reading ${workload.file}`, survey(workload, choice, signal));
   const workshop = openWorkshop(signal);
