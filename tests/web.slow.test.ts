@@ -44,7 +44,7 @@ test("a leader is killed while the page is open", needsBrowser, async (t) => {
   const next = (await page.locator(".node.follower").first().getAttribute("data-node")) ?? "";
   t.match(await carryOut(await preview(page, "Switch over", next)), /^done$/m);
   t.equal(await cluster.leader(), next);
-  t.match(await run("events"), /local web: .* asked for "quorate switchover --to/);
+  t.match(await run("events"), /local( via \S+)? web: .* asked for "quorate switchover --to/);
   t.match((await quorate("web", "status", "--link", link)).stdout, /^Taking writes/);
 
   await run("web revoke local");

@@ -50,3 +50,9 @@ t.test("a report has SQLSTATEs, and only the gateway's own messages", async (t) 
   });
   t.same(outcomes.report().failed, [], "each failure is in one report");
 });
+
+t.test("a refused login has its role and address, without control characters", async (t) => {
+  const outcomes = new Outcomes();
+  outcomes.refused(ofServer("28P01"), "syn\napse", "10.0.0.7:4711");
+  t.match(outcomes.report().failed, [{ code: "28P01", client: 'the role "syn?apse" from 10.0.0.7:4711' }]);
+});

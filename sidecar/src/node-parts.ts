@@ -230,6 +230,7 @@ async function loadCore(
       list.recordChanged();
       node.watchers.publish();
     },
+    keepEvent: (line) => node.events.append(line),
     logger,
   });
   await recordStore.load();

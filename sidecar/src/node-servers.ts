@@ -9,6 +9,7 @@ import { addManagement, type OperationHandlers, observingOperations } from "@quo
 import { withBundleHandlers } from "./bundles/bundle-handlers.ts";
 import { joinRoutes } from "./cluster/join-routes.ts";
 import { operationHandlers } from "./cluster/operations.ts";
+import { withOperators } from "./cluster/record-audit.ts";
 import { refuse } from "./cluster/record-store.ts";
 import { startHttp } from "./http.ts";
 import { metricsPage } from "./metrics-page.ts";
@@ -47,7 +48,7 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
     return reply;
   };
   const management = {
-    handlers: bindToNode(processHost, checks.around({ ...withBundleHandlers(parts, operations), leave })),
+    handlers: bindToNode(processHost, withOperators(checks.around({ ...withBundleHandlers(parts, operations), leave }))),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
     isPeer: (name: string) => secrets.isPeer(name),

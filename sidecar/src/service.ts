@@ -10,6 +10,7 @@ import {
   refusalToTell,
 } from "@quorate/consensus";
 import type { Accepted, CallContext, Refused, Reply, SidecarHandlers } from "@quorate/proto";
+import { withAuthor } from "@quorate/proto/coordination/events.ts";
 import type { ConnectionBudget } from "./budget/connection-budget.ts";
 import type { SubmitOptions } from "./core-runner.ts";
 import { bootstrap, control } from "./operator.ts";
@@ -163,9 +164,9 @@ export function sidecarHandlers(
       return problem === null ? { ok: true, status: node.status() } : refuse(problem.code, problem.message);
     },
 
-    async record({ event }) {
+    async record({ event }, { nameOf }) {
       try {
-        await node.record(event);
+        await node.record(nameOf === undefined ? event : withAuthor(event, nameOf));
         return { ok: true, kept: true };
       } catch (error) {
         return refuse("not_recorded", messageOf(error));

@@ -102,7 +102,7 @@ export function addEvents(program: Command): void {
   clusterCommand(
     program,
     "events",
-    "show the audit trail: what was decided and done, by which program, and why",
+    "show the audit trail: who has changed what, and what the cluster has decided and why",
     "quorate events --lines 20",
   )
     .argument("[id]", "the id of one event, to show it with all inputs of its decision")
@@ -111,9 +111,9 @@ export function addEvents(program: Command): void {
         positiveInteger,
       ),
     )
-    .option("--json", "print the events as a JSON array, or one event as a JSON object")
+    .option("--json", "print the events, including routine repairs, as a JSON array, or one event as a JSON object")
     .action(async (id: string | undefined, options) => {
-      await run("events", { ...options, id }, (await import("../format/decisions.ts")).printEvents);
+      await run("events", { ...options, id, withoutRoutine: !options.json }, (await import("../format/decisions.ts")).printEvents);
     });
 }
 

@@ -72,7 +72,7 @@ export type LoginHost = {
   /** Those of the port for reads. */
   readonly readOnlyStartups: Startups;
   /** `told` is the error that a client has got after it had asked for a session. */
-  loginFailed(reason: string, peer: string, told?: Buffer): void;
+  loginFailed(reason: string, peer: string, told?: Buffer, user?: string): void;
 };
 
 const nothing: Buffer = Buffer.alloc(0);
@@ -395,7 +395,7 @@ export class Login implements LinkOwner {
   #end(reason: string, told?: Buffer): void {
     this.#phase = "ended";
     this.#buffer = nothing;
-    this.#host.loginFailed(reason, this.#link.peer, told);
+    this.#host.loginFailed(reason, this.#link.peer, told, this.#request?.user);
     this.#link.close();
   }
 

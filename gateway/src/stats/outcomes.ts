@@ -64,8 +64,14 @@ export class Outcomes {
     this.failed("login", error);
   }
 
+  /** The gateway has refused a login. The client has chosen the name, so it is cut and escaped. */
+  refused(error: Buffer, user: string, peer: string): void {
+    const name = JSON.stringify(user.slice(0, 63).replace(/\p{C}/gu, "?"));
+    this.failed("login", error, 0, error.length, `the role ${name} from ${peer}`);
+  }
+
   /** A client gets the ErrorResponse that begins at `start`. */
-  failed(of: StatementKind | "login", bytes: Buffer, start = 0, end = bytes.length): void {
+  failed(of: StatementKind | "login", bytes: Buffer, start = 0, end = bytes.length, client?: string): void {
     const fields = readErrorFields(bytes, start, end);
     const said = /^[\dA-Z]{5}$/.exec(fields.get("C") ?? "")?.[0] ?? "XX000";
     // An application can RAISE any code. Those of Quorate's own functions begin with Q.
@@ -79,7 +85,7 @@ export class Outcomes {
     // PostgreSQL names a source file in each of its errors. The gateway's errors of these classes are about servers.
     const isOwn = !fields.has("F") && /^(08|53|57)/.test(code);
     const message = isOwn ? withoutNames(fields.get("M") ?? "").slice(0, maxMessageLength) : undefined;
-    this.#failed.set(key, { kind, code, count: (before?.count ?? 0) + 1, ...(message && { message }) });
+    this.#failed.set(key, { kind, code, count: (before?.count ?? 0) + 1, ...(message && { message }), ...(client && { client }) });
   }
 
   /** Returns what has been counted since the last report. */

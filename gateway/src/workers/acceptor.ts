@@ -349,11 +349,11 @@ export class Acceptor implements LoginHost {
     this.#worker.clients.cancel(key, done);
   }
 
-  loginFailed(reason: string, peer: string, told?: Buffer): void {
+  loginFailed(reason: string, peer: string, told?: Buffer, user = ""): void {
     const { shared, pools } = this.#worker;
     shared.tally.loginFailed();
     if (told !== undefined) {
-      pools.queries.outcomes.failed("login", told);
+      pools.queries.outcomes.refused(told, user, peer);
     }
     shared.log("info", "a login failed", { peer, reason });
   }

@@ -227,6 +227,7 @@ t.test("pg_hba.conf keeps its order, and a method that a gateway lacks admits no
     ],
   );
   t.same(summary(findings), ["warns hba_methods"]);
+  t.match(findings[0]?.text, "(hostssl all all fd00::/24 ", "a line is shown, and not only its number");
   const broken = line({ type: null, databases: null, users: null, address: null, method: null });
   t.same(summary(accessRules([broken, line({})], ["app"]).findings), ["blocks hba"]);
 });

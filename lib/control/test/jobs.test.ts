@@ -192,15 +192,15 @@ t.test(
   },
 );
 
-t.test("a job is shown as its command, without the values of settings", async (t) => {
+t.test("a job is shown as its command, without values that may be secrets", async (t) => {
   const rows = await allRows();
   const shown = (name: string, input: Record<string, unknown>, shard?: string): string =>
     commandOf(name, rows[name]?.input ?? z.object({}), input, { shard });
   t.equal(shown("cluster restart", { ids: ["n1", "n2"], wait: 5 }), "quorate cluster restart n1 n2 --wait 5");
   t.equal(shown("node remove", { id: "n4", purge: true }, "s2"), "quorate node remove n4 --purge --shard s2");
   t.equal(
-    shown("cluster set", { value: { key: "secret" }, unset: ["a"] }),
-    "quorate cluster set key=… --unset a",
+    shown("cluster set", { value: { "app.key": "secret", work_mem: "8MB" }, unset: ["a"] }),
+    "quorate cluster set app.key=… work_mem=8MB --unset a",
   );
   t.same(essenceOf({ ids: [], value: {}, dryRun: false, wait: 0 }), { wait: 0 });
 });

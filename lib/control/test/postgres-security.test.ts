@@ -1,7 +1,7 @@
 import { defaultMajor } from "@quorate/config/majors.ts";
 import { pinnedReleases } from "@quorate/config/programs/postgres/release.ts";
 import { test } from "tap";
-import { securityWarning, securityWarnings } from "../src/status/postgres-security.ts";
+import { securityNotes, securityWarning, securityWarnings } from "../src/status/postgres-security.ts";
 import { judgeSecurity } from "../src/upgrades/major/check.ts";
 
 test("which releases lack security fixes", async (t) => {
@@ -12,6 +12,9 @@ test("which releases lack security fixes", async (t) => {
     t.equal(securityWarning(version), undefined, version);
   }
   t.equal(securityWarnings(["18.6", null, "18.7", "18.6"]).length, 1);
+  t.same(securityNotes(["18.6"]), [
+    "PostgreSQL 18.6 lacks the security fixes of 12 November 2026 (docs/install.md#a-new-minor).",
+  ]);
 });
 
 test("the warning says what is at risk, and names the pinned release that new clusters take", async (t) => {

@@ -5,8 +5,9 @@ import { followerStatus, leaderStatus, member, statusOf } from "@quorate/lab/sam
 import type { NodeStatus } from "@quorate/proto";
 import t from "tap";
 import { ranked, reportOf } from "../src/insight/doctor.ts";
-import { extensionFindings } from "../src/insight/findings.ts";
+import { extensionFindings, queryFindings } from "../src/insight/findings.ts";
 import type { Finding, Gap } from "../src/insight/live-types.ts";
+import type { QueriesResult } from "../src/insight/queries-types.ts";
 import { figuresOfFollower } from "../src/insight/relations.ts";
 import { gapsToldBy, shardFindings, statusFindings } from "../src/insight/status-findings.ts";
 import { pictureOf, withVerdicts } from "../src/status/cluster-status.ts";
@@ -251,4 +252,12 @@ t.test("an extension's known fault is one notice, however many nodes report it",
   const findings = extensionFindings(["pgvector has a fault.", "pgvector has a fault."]);
   t.equal(findings.length, 1);
   t.match(findings, [{ severity: "notice", check: "extensions", summary: "pgvector has a fault." }]);
+});
+
+t.test("a query that is slightly or briefly slower is only a notice", async (t) => {
+  const severityOf = (nowMs: number, sinceMs: number) => {
+    const slower = [{ fingerprint: "a", query: "select", slowdown: { beforeMs: 4.9, nowMs, sinceMs } }];
+    return queryFindings({ slower } as unknown as QueriesResult)[0]?.severity;
+  };
+  t.same([severityOf(10, 50_000), severityOf(500, 8_000), severityOf(500, 50_000)], ["notice", "notice", "warning"]);
 });

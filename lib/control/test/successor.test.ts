@@ -44,4 +44,13 @@ t.test("an operator's change without a name means the most advanced follower", a
     code: "leader_change_failed",
   });
   test.throws(() => chooseSuccessor({ observation: alone, leader, flushed, to: "n2" }), /can't be reached/);
+  const { observation: without } = lookAt([
+    heard(leaderStatus("n1", { ruleset: text })),
+    heard(followerStatus("n2", "n1", { postgres: "stopped" })),
+    { ...heard(followerStatus("n3", "n1")), reachable: false },
+  ]);
+  test.throws(
+    () => chooseSuccessor({ observation: without, leader, flushed }),
+    /the PostgreSQL of n2 is stopped, n3 can't be reached/,
+  );
 });

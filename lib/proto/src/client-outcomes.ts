@@ -1,4 +1,4 @@
-/** How the statements and logins of a gateway's clients have ended during some time. It has no text of a client. */
+/** How the statements and logins of a gateway's clients have ended during some time. It has no text of a statement. */
 import { z } from "zod";
 
 /** `other` is a read, or a statement whose text isn't known. BEGIN, ROLLBACK and SET count only if they fail. */
@@ -13,6 +13,8 @@ const failureSchema = z.object({
   count: z.number(),
   /** Only of an error that the gateway itself has made. PostgreSQL's messages can contain the values of rows. */
   message: z.string().optional(),
+  /** The role and the address of one of these logins. */
+  client: z.string().optional(),
 });
 
 export const outcomesSchema = z.object({

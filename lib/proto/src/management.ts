@@ -14,14 +14,16 @@ import { ZodError, z } from "zod";
 import { type ConnectOptions, dial, toRpcError } from "./client.ts";
 import { protoErrors } from "./error-codes.ts";
 import { type Operation, openOperations, operations, type ReplyOf, type RequestOf } from "./operations.ts";
+import { auditedName, operatorIn } from "./tls.ts";
 import { ManagementService } from "./wire.ts";
 
 export type * from "./operations.ts";
+export { onBehalfOf } from "./tls.ts";
 export { observingOperations, secretNames } from "./operations.ts";
 
-/** `signal`: the caller has given up. */
+/** `signal`: the caller has given up. `operator`: its name, unless the operation is open to all parts of the cluster. */
 export type OperationHandlers = {
-  readonly [Name in Operation]: (request: RequestOf<Name>, signal: AbortSignal) => Promise<ReplyOf<Name>>;
+  readonly [Name in Operation]: (request: RequestOf<Name>, signal: AbortSignal, operator?: string) => Promise<ReplyOf<Name>>;
 };
 
 export type ManagementOptions = {
@@ -39,19 +41,17 @@ type Asked = { readonly operation: string; readonly json: string };
 type Answered = { readonly json?: string; readonly code?: string; readonly problem?: string };
 type Bytes = { readonly data: Buffer };
 
-/** The operator's name. `quorate certs init` calls its operator "cli". */
+/** Returns the operator's name. */
 function admit(
-  call: Pick<ServerUnaryCall<Asked, Answered>, "getAuthContext">,
+  call: Pick<ServerUnaryCall<Asked, Answered>, "getAuthContext" | "metadata">,
   options: ManagementOptions,
 ): string {
-  if (!options.hasCertificates) {
-    return "token";
+  const certificate = options.hasCertificates ? call.getAuthContext().sslPeerCertificate : undefined;
+  const name = operatorIn(certificate);
+  if (options.hasCertificates && name === undefined) {
+    throw protoErrors.error("not_an_operator", `the certificate of ${certificate?.subject.CN} is not an operator's`);
   }
-  const { OU: unit, CN: name } = call.getAuthContext().sslPeerCertificate?.subject ?? {};
-  if (unit === "operator" || (unit === undefined && name === "cli")) {
-    return String(name);
-  }
-  throw protoErrors.error("not_an_operator", `the certificate of ${name} is not an operator's`);
+  return auditedName(name, call.metadata);
 }
 
 async function perform(call: ServerUnaryCall<Asked, Answered>, options: ManagementOptions): Promise<unknown> {
@@ -70,7 +70,7 @@ async function perform(call: ServerUnaryCall<Asked, Answered>, options: Manageme
   if (operator !== undefined) {
     options.asked(operator, "dryRun" in request && request.dryRun === true ? `${name} (dry run)` : name);
   }
-  return await options.handlers[name](request as never, abort.signal);
+  return await options.handlers[name](request as never, abort.signal, operator);
 }
 
 /** Passes bytes both ways, no faster than the receiver takes them. */

@@ -25,7 +25,7 @@ import { ZodError } from "zod";
 import { Callers, type UnknownLimits } from "./callers.ts";
 import { conditionHeader } from "./failure-words.ts";
 import { serializeStatus } from "./services.ts";
-import { clusterHeader } from "./tls.ts";
+import { auditedName, clusterHeader, operatorIn } from "./tls.ts";
 import type * as t from "./types.ts";
 import { type Codec, codecs, SidecarService, statusCodec } from "./wire.ts";
 
@@ -33,6 +33,8 @@ export type CallContext = {
   /** Aborted when the caller gave up or its connection broke. */
   readonly signal: AbortSignal;
   readonly peer: string;
+  /** Returns the name by which the audit trail shows the caller. `claimed`: for whom it says that it acts. */
+  readonly nameOf?: (claimed: string | undefined) => string;
 };
 
 export type Subscription = {
@@ -141,7 +143,9 @@ export async function startSidecarServer(
       }
       const abort = new AbortController();
       call.on("cancelled", () => abort.abort());
-      handler(request, { signal: abort.signal, peer: call.getPeer() }).then(
+      const nameOf = (claimed: string | undefined): string =>
+        auditedName(operatorIn(call.getAuthContext().sslPeerCertificate), call.metadata, claimed);
+      handler(request, { signal: abort.signal, peer: call.getPeer(), nameOf }).then(
         (result) => callback(null, codec.reply.encode(result)),
         (error: unknown) => {
           options.onError(name, error);

@@ -7,7 +7,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { isIP } from "node:net";
 import { checkServerIdentity, type PeerCertificate } from "node:tls";
-import { type ChannelCredentials, credentials, experimental, ServerCredentials } from "@grpc/grpc-js";
+import { type ChannelCredentials, credentials, experimental, type Metadata, ServerCredentials } from "@grpc/grpc-js";
 import { SecretFile, type TlsFiles, type TlsTexts } from "@quorate/common";
 import { Certificates } from "./certificates.ts";
 import { RenewedCredentials } from "./renewed-credentials.ts";
@@ -100,6 +100,26 @@ const actingFor = new AsyncLocalStorage<string>();
 /** In a process that serves many clusters: the connections of `work`, and of all that it starts, name this one. */
 export function forCluster<T>(cluster: string, work: () => T): T {
   return actingFor.run(cluster, work);
+}
+
+/** A program that calls for somebody else, as the web page does for a login, names that one in this header. */
+export const behalfHeader = "quorate-for-bin";
+const behalves = new AsyncLocalStorage<string>();
+
+export const onBehalfOf = <T>(name: string, work: () => T): T => behalves.run(name, work);
+export const presentBehalf = (): string | undefined => behalves.getStore();
+
+/** The name in the certificate that the caller has proved, if it is an operator's. `quorate certs init` calls its operator "cli". */
+export function operatorIn(certificate: PeerCertificate | undefined): string | undefined {
+  const { OU: unit, CN: name } = certificate?.subject ?? {};
+  return unit === "operator" || (unit === undefined && name === "cli") ? String(name) : undefined;
+}
+
+/** For the audit trail. Only the certificate's name is proved, so that is always shown. Without certificates there is none. */
+export function auditedName(operator: string | undefined, metadata: Metadata, claimed?: string): string {
+  const behalf = claimed ?? metadata.get(behalfHeader)[0]?.toString();
+  const names = [behalf?.replace(/\p{Cc}/gu, " ").slice(0, 100), operator].filter(Boolean);
+  return names.join(" via ") || "operator";
 }
 
 export function accessTo(address: string): Access {

@@ -1,3 +1,4 @@
+import { Metadata } from "@grpc/grpc-js";
 import t from "tap";
 import {
   type AuditEvent,
@@ -6,7 +7,9 @@ import {
   inputsOf,
   mergeEvents,
   occasionOf,
+  withAuthor,
 } from "../src/coordination/events.ts";
+import { auditedName } from "../src/tls.ts";
 
 const event: AuditEvent = {
   id: "o1-ab-1",
@@ -71,4 +74,15 @@ t.test("a wake and a start are told from a failure", async (t) => {
   t.equal(occasion(true, waking, { promisedTerm: 3 }), undefined, "that node has missed the wake");
   t.equal(occasion(false, { promisedTerm: 2 }), "start");
   t.equal(occasion(false, { promisedTerm: 2, receiver: { state: "streaming" } }), undefined);
+});
+
+t.test("a node names the operator that it has authenticated", async (t) => {
+  const author = (by: string, row: string): unknown => {
+    const line = JSON.stringify({ id: "1", at: "2026-11-21T13:05:31Z", by, row });
+    return JSON.parse(withAuthor(line, (claimed) => auditedName("alice", new Metadata(), claimed))).by;
+  };
+  t.same(
+    [author("operator", "switchover"), author("bob", "web"), author("o1", "leader_dead")],
+    ["alice", "bob via alice", "o1"],
+  );
 });

@@ -13,7 +13,7 @@ import { counted } from "@quorate/control/report.ts";
 import { doubtsOf } from "@quorate/control/shards/status.ts";
 import type { ClusterPicture } from "@quorate/control/status/cluster-status.ts";
 import { opinions } from "@quorate/control/status/explain.ts";
-import { securityWarnings } from "@quorate/control/status/postgres-security.ts";
+import { securityNotes } from "@quorate/control/status/postgres-security.ts";
 import { warningsOf } from "@quorate/control/status/versions.ts";
 import { allWorkflows, hasEnded, type Workflow } from "@quorate/control/workflows/records.ts";
 import { describeWorkflow, progressLine } from "@quorate/control/workflows/view.ts";
@@ -115,7 +115,7 @@ export async function detailsOf(cluster: Shard, picture: ClusterPicture): Promis
     : [];
   const warnings = warningsOf(picture, described);
   const isLong = (doubts ?? []).some(({ ageMs }) => ageMs >= doubtMs);
-  const minor = securityWarnings(described.map(({ versions }) => versions.postgres));
+  const minor = securityNotes(described.map(({ versions }) => versions.postgres));
   return {
     name: picture.cluster,
     at: new Date().toISOString(),

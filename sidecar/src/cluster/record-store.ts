@@ -29,6 +29,7 @@ import { type PeerAddress, peerAddresses } from "../backup/peers.ts";
 import { withRevocationsOf } from "../recovery/given-up.ts";
 import { isNewer } from "../recovery/recorded-era.ts";
 import { leadsWithQuorum } from "../roles.ts";
+import { askingOperator, auditChange } from "./record-audit.ts";
 
 /** Invitations stay in the database and on the leader. */
 const storedSchema = z.object({ record: clusterRecordSchema, invitations: z.array(invitationSchema) });
@@ -40,6 +41,8 @@ export type RecordStoreOptions = {
   readonly status: () => NodeStatus;
   /** Is called when a newer record is on disk. */
   readonly changed: () => void;
+  /** Stores a line of the audit trail on this node. */
+  readonly keepEvent?: (line: string) => Promise<void>;
   readonly logger: Logger;
 };
 
@@ -179,7 +182,8 @@ export class RecordStore {
     if (!leadsWithQuorum(status)) {
       return Promise.reject(refuse(`${status.node} can't commit anything now: see "quorate status"`));
     }
-    const done = this.#changes.then(() => this.#change(edit));
+    const operator = askingOperator();
+    const done = this.#changes.then(() => this.#change(edit, operator));
     this.#changes = done.catch(() => undefined);
     return done;
   }
@@ -189,7 +193,7 @@ export class RecordStore {
     return this.#copy(record);
   }
 
-  async #change(edit: (stored: Stored) => Stored): Promise<ClusterRecord> {
+  async #change(edit: (stored: Stored) => Stored, operator: string | undefined): Promise<ClusterRecord> {
     const before = await this.#select();
     const { node, term } = this.#options.status();
     if (term <= (before.record.recovery?.term ?? -1)) {
@@ -208,6 +212,10 @@ export class RecordStore {
     if (written.length === 0) {
       throw refuse("another leader has changed the cluster's record meanwhile: try again");
     }
+    const { keepEvent: keep, status, logger } = this.#options;
+    await (keep && auditChange(before.record, record, { operator, status: status(), keep }))?.catch((error: unknown) =>
+      logger.warn({ err: error }, "a change of the record is missing in this node's audit trail"),
+    );
     const former = this.peers;
     await this.#copy(record);
     for (const address of new Set([...former, ...this.peers])) {

@@ -22,6 +22,7 @@ import type { NodeStatus } from "@quorate/proto";
 import type { OperationHandlers } from "@quorate/proto/management.ts";
 import { changeJobs, jobsOf } from "@quorate/proto/tables/job-planner.ts";
 import type { Registry } from "prom-client";
+import { askingOperator } from "../cluster/record-audit.ts";
 import { type RecordStore, refuse } from "../cluster/record-store.ts";
 import type { EndReason, Part } from "../part.ts";
 import { leadsWithQuorum } from "../roles.ts";
@@ -78,7 +79,8 @@ export class JobService implements Part {
         this.#activity.heard(heartbeat, performance.now());
       }
       if (change !== undefined) {
-        await this.#change(change);
+        const by = askingOperator() ?? "operator";
+        await this.#change(change.kind === "begin" ? { ...change, request: { ...change.request, by } } : change);
       }
       return { ...this.#view(), output: this.#output };
     },

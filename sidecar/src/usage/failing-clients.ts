@@ -147,7 +147,9 @@ export function failureWarnings(gateways: ReadonlyMap<string, Spells>, nowMs: nu
     const nouns = [...new Set(all.map(({ group }) => group.noun))].join(" and ");
     const [since] = all.map(({ spell }) => spell.since).sort();
     const { failed } = addOutcomes(all.map(({ spell }) => ({ succeeded: {}, failed: [...spell.failures] })));
-    const reason = `most ${nouns} through the gateway${all.length > 1 ? "s" : ""} ${names} have failed since ${since}, with SQLSTATE ${causesOf(failed)}`;
+    // A support bundle leaves out what follows a colon.
+    const example = failed[0]?.client === undefined ? "" : `, for example: ${failed[0].client}`;
+    const reason = `most ${nouns} through the gateway${all.length > 1 ? "s" : ""} ${names} have failed since ${since}, with SQLSTATE ${causesOf(failed)}${example}`;
     return { kind, reason, advice };
   });
 }

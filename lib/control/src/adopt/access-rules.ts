@@ -53,6 +53,12 @@ const ruleOf = (line: HbaLine): AccessRule => ({
   action: allows(line) ? "allow" : "reject",
 });
 
+/** Without its options, which may have the password for LDAP. */
+function describeLine(line: HbaLine): string {
+  const { place, type, databases, users, method } = line;
+  return type === null ? place : `${place} (${[type, databases, users, ruleOf(line)["address"], method].join(" ")})`;
+}
+
 /** `ownRoles` may log in from everywhere, as in every cluster. */
 export function accessRules(
   lines: readonly HbaLine[],
@@ -66,7 +72,7 @@ export function accessRules(
   const quoted = used.filter(({ hasQuotedKeyword }) => hasQuotedKeyword === true);
   const foreign = remote.filter((line) => line.type !== null && line.method !== "reject" && !allows(line));
   const access = [{ user: ownRoles, action: "allow" }, ...used.map(ruleOf)];
-  const places = (some: readonly HbaLine[]): string => listed(some.map(({ place }) => place));
+  const places = (some: readonly HbaLine[]): string => listed(some.map(describeLine));
   const isFar = ({ address }: HbaLine): boolean => address !== "samehost" && !isLoopback(address ?? "");
   return {
     access,

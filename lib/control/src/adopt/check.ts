@@ -42,12 +42,14 @@ export type CheckOptions = {
   readonly acceptsLoss: boolean;
   /** What the caller has found. */
   readonly more: readonly Finding[];
+  /** It says only its findings, and not what comes along. */
+  readonly isBrief?: boolean;
 };
 
 /** Throws if something blocks the adoption. */
 export async function check(
   facts: Facts,
-  { where, isRunning, acceptsLoss, more }: CheckOptions,
+  { where, isRunning, acceptsLoss, more, isBrief = false }: CheckOptions,
 ): Promise<Plan> {
   const { build, bytes, names, configErrors } = facts;
   const count = counted(names.filter((name) => !/^template[01]$/.test(name)).length, "database");
@@ -73,9 +75,11 @@ export async function check(
     ...judgeLosses(facts, isRunning, acceptsLoss),
   ];
   const left = Object.keys(facts.settings).filter((name) => !Object.hasOwn(trial.settings, name));
+  if (!isBrief) {
   say(`settings that come along: ${Object.keys(trial.settings).join(", ") || "none"}`);
   say(`settings that the nodes choose themselves: ${left.sort().join(", ") || "none"}`);
   say(`access rules from pg_hba.conf: ${rules.access.length - 1}`);
+  }
   sayFindings(findings.toSorted((a, b) => a.level.localeCompare(b.level)));
   const blocking = findings.filter(({ level }) => level === "blocks").length;
   if (blocking > 0) {
@@ -91,7 +95,7 @@ export async function check(
   return { major, bytes, app, settings, access: rules.access, bundles };
 }
 
-export async function checkPrimary(primary: Primary, acceptsLoss: boolean): Promise<Plan> {
+export async function checkPrimary(primary: Primary, acceptsLoss: boolean, isBrief = true): Promise<Plan> {
   const { address, sql } = primary;
   using replication = sql.with({ replication: "true" });
   const refusal = await replication.query("IDENTIFY_SYSTEM").then(() => undefined, messageOf);
@@ -103,7 +107,7 @@ export async function checkPrimary(primary: Primary, acceptsLoss: boolean): Prom
     'Give this role a line for the database "replication" in pg_hba.conf, with the addresses of all new machines.',
   );
   more.push(...(await judgeStandbys(primary)));
-  return check(await readFacts(sql), { where: address, isRunning: true, acceptsLoss, more });
+  return check(await readFacts(sql), { where: address, isRunning: true, acceptsLoss, more, isBrief });
 }
 
 /** The copy may have taken hours, so the primary may have got slots, unlogged rows, roles or clients since the check. */

@@ -4,7 +4,7 @@ import { manage } from "@quorate/proto/management.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { describeAll, grpcAddress } from "../deployment/observe.ts";
 import { statusOfShards } from "../shards/status.ts";
-import { securityWarnings } from "../status/postgres-security.ts";
+import { securityNotes } from "../status/postgres-security.ts";
 import { status } from "../status/status.ts";
 import {
   connectionFindings,
@@ -66,7 +66,7 @@ async function examineStatus(home: Deployment): Promise<Examined> {
   ]);
   // The fixed release of PostgreSQL may not be packaged yet, and a script must not page anybody until then.
   return {
-    findings: statusFindings(seen, securityWarnings(described.map(({ versions }) => versions.postgres))),
+    findings: statusFindings(seen, securityNotes(described.map(({ versions }) => versions.postgres))),
     told: gapsToldBy(seen),
   };
 }

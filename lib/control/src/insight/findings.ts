@@ -11,7 +11,7 @@ import type {
   VacuumHolder,
   VacuumResult,
 } from "./live-types.ts";
-import type { QueriesResult, TenantsResult } from "./queries-types.ts";
+import type { QueriesResult, Slowdown, TenantsResult } from "./queries-types.ts";
 import type { Relations } from "./relations.ts";
 import { briefTime, counted, describeSession, remedyOf, whoIs } from "./remedies.ts";
 import { placeName } from "./snapshot.ts";
@@ -234,13 +234,17 @@ export function relationFindings({ tables, indexes, countedSince }: Relations, n
 
 const milliseconds = (ms: number): string => `${Number(ms.toPrecision(2)).toLocaleString("en-US")} ms`;
 
+/** A busy host causes less than this all the time, and a script must not page anybody for it. */
+const isSerious = ({ beforeMs, nowMs, sinceMs }: Slowdown): boolean =>
+  sinceMs >= 30 * second && (nowMs >= 10 * beforeMs || nowMs >= beforeMs + 100);
+
 export function queryFindings({ slower }: QueriesResult): Finding[] {
   return slower.slice(0, maxFindings).flatMap(({ fingerprint, query, slowdown }): Finding[] =>
     slowdown === null
       ? []
       : [
           {
-            severity: "warning",
+            severity: isSerious(slowdown) ? "warning" : "notice",
             check: "queries",
             summary: `The query ${fingerprint} takes ${milliseconds(slowdown.nowMs)} instead of ${milliseconds(slowdown.beforeMs)}, for about the last ${briefTime(slowdown.sinceMs)}.`,
             cause: `Look for a missing index, a changed plan or a lock. "quorate history" shows what changed then. The query: ${query}`,

@@ -187,7 +187,8 @@ function notedIn(
       return { atMs: at, kind: what, text: `${hideValues ? text : fullText}${why}`, shard, node };
     }),
     ...events
-      .filter((event) => !causes.has(event))
+      // Settings and jobs have marks of their own.
+      .filter((event) => !causes.has(event) && event.kind !== "change")
       .map((event) => ({
         atMs: Date.parse(event.at),
         kind: isLeaderChange(event) ? "leader" : event.kind === "backup" ? "backup" : "event",

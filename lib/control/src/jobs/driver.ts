@@ -1,10 +1,9 @@
 /** Brings a job to its end: begins it, or takes it over if its runner is gone, or else follows that runner. */
 import { randomUUID } from "node:crypto";
-import { hostname } from "node:os";
 import { isDeepStrictEqual } from "node:util";
 import { codeOf, messageOf, QuorateError, sleep } from "@quorate/common";
 import { type Job, type JobChange, type JobOutput, runningJob } from "@quorate/config/jobs.ts";
-import type { ReplyOf } from "@quorate/proto/management.ts";
+import { onBehalfOf, type ReplyOf } from "@quorate/proto/management.ts";
 import { cliErrors } from "../error-codes.ts";
 import { done, type Reporter, reporter, reportingTo, say, warn } from "../report.ts";
 import { hasEnded, newRunner, Run, stopwatch } from "./runner.ts";
@@ -191,7 +190,8 @@ export class JobDriver {
     const isController = caller?.kind === "controller";
     const { continuedBy, store } = this.#place;
     const runner = newRunner({ isController, continuedBy }, isController ? found?.runner.leaseMs : undefined);
-    const by = caller?.kind === "program" ? caller.by : `${process.env["USER"] ?? "operator"}@${hostname()}`;
+    // The leader replaces this with the name that it has authenticated.
+    const by = caller?.kind === "program" ? caller.by : "operator";
     await this.#place.keepRequest(id);
     const sinceMs = stopwatch();
     const { jobs } = await this.#ask(
@@ -220,7 +220,8 @@ export class JobDriver {
       run.halt("cancelled");
     }
     try {
-      return await this.#runToEnd(run, job);
+      const finish = () => this.#runToEnd(run, job);
+      return await (isController ? onBehalfOf(job.by, finish) : finish());
     } finally {
       run.close();
     }

@@ -1,5 +1,6 @@
 /** Pure: jobs for people, and for --json. */
 import { type Job, type JobsView, maxJobAttempts } from "@quorate/config/jobs.ts";
+import { shownSetting } from "@quorate/config/record-changes.ts";
 import type { Description } from "@quorate/proto/management.ts";
 import type { z } from "zod";
 import { shellWord } from "../shell-word.ts";
@@ -89,7 +90,7 @@ export function essenceOf(input: Readonly<Record<string, unknown>>): Record<stri
   );
 }
 
-/** Everybody who may look sees it, so it leaves out the values of settings. */
+/** Everybody who may look sees it, so it leaves out the values of settings that may be secrets. */
 export function commandOf(
   name: string,
   schema: z.ZodObject,
@@ -103,9 +104,12 @@ export function commandOf(
       return option;
     }
     if (typeof value === "object" && !Array.isArray(value)) {
-      return Object.keys(value ?? {}).map((setting) => `${shellWord(setting)}=…`);
+      return Object.entries(value ?? {}).map(([setting, each]) => {
+        const shown = shownSetting(setting, each);
+        return `${shellWord(setting)}=${shown === "…" ? shown : shellWord(shown)}`;
+      });
     }
-    const isArgument = key === "ids" || key === "name" || required.includes(key);
+    const isArgument = key === "ids" || key === (name === "restore" ? "word" : "name") || required.includes(key);
     return [value].flat().flatMap((each) => [...(isArgument ? [] : [option]), shellWord(String(each))]);
   });
   return ["quorate", name, ...words].join(" ");

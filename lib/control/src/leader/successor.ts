@@ -20,6 +20,20 @@ export function unfitness({ nodes }: Observation, id: NodeId): string | undefine
   return check && `${id} fails a check (${describeCheck(check)}). ${check.mend}`.trim();
 }
 
+/** Why this node is no successor. */
+function obstacle({ nodes, rulesets }: Observation, id: NodeId): string {
+  const { link, view } = nodes.get(id) ?? {};
+  if (link !== undefined && !rulesets.every(({ leaders }) => leaders.has(id))) {
+    return `${id} may not lead under the ruleset in force`;
+  }
+  if (link !== "connected" || !view) {
+    return `${id} can't be reached, or its host is too busy to answer in time`;
+  }
+  return ["running", "starting"].includes(view.postgres)
+    ? `the disk or the PostgreSQL of ${id} doesn't respond`
+    : `the PostgreSQL of ${id} is ${view.postgres}`;
+}
+
 export function chooseSuccessor(input: SuccessorInput): NodeId {
   const { observation, leader, to, flushed } = input;
   const able = successors(observation, leader, flushed);
@@ -28,9 +42,10 @@ export function chooseSuccessor(input: SuccessorInput): NodeId {
     if (best !== undefined) {
       return best;
     }
+    const others = [...observation.nodes.keys()].filter((id) => id !== leader);
     throw cliErrors.error(
       "leader_change_failed",
-      `no other node can lead at the moment: see "quorate status", and start the nodes that are down`,
+      `no other node can lead at the moment: ${others.map((id) => obstacle(observation, id)).join(", ") || "there is none"}. See "quorate status"`,
     );
   }
   if (to === leader) {
@@ -40,13 +55,7 @@ export function chooseSuccessor(input: SuccessorInput): NodeId {
   if (chosen !== undefined) {
     return chosen;
   }
-  const known = [...observation.nodes.keys()].find((id) => id === to);
-  const eligible = observation.rulesets.every((ruleset) =>
-    [...ruleset.leaders.keys()].some((id) => id === to),
-  );
   const choices =
     able.length === 0 ? "no other node can lead at the moment" : `choose one of ${able.join(", ")}`;
-  const why =
-    known !== undefined && !eligible ? "may not lead under the ruleset in force" : "can't be reached";
-  throw cliErrors.error("leader_change_failed", `${to} ${why}: ${choices}`);
+  throw cliErrors.error("leader_change_failed", `${obstacle(observation, to as NodeId)}: ${choices}`);
 }

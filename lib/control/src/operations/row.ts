@@ -1,5 +1,6 @@
 /** A row of a table of operations, and the one way to perform it. */
 import { needServers } from "@quorate/common";
+import { onBehalfOf } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type Deployment, filesOf } from "../deployment/deployment.ts";
 import {
@@ -15,6 +16,7 @@ import type { JobRules } from "../jobs/as-job.ts";
 import type { Caller } from "../jobs/driver.ts";
 import { isInJob } from "../jobs/steps.ts";
 import { type Done, done, type Reporter, reportingTo } from "../report.ts";
+import { audited, auditedOperations } from "./audited.ts";
 import { type DeploymentKind, type Requirement, unmet } from "./capabilities.ts";
 
 export type { JobRules };
@@ -161,7 +163,7 @@ export function performRow(
   reporter: Reporter,
   caller?: Caller,
 ): Promise<Outcome> {
-  return reportingTo(reporter, async () => {
+  const work = async (): Promise<Outcome> => {
     const input = validate(row, given);
     if (row.isOnThisMachine) {
       needServers(`"${name}"`);
@@ -192,9 +194,12 @@ export function performRow(
       isAllShards: isForAllShards(cluster, target),
     });
     if (!isContinued && !isJob(row, cluster, input)) {
-      return row.run(cluster, input, target);
+      const run = () => row.run(cluster, input, target);
+      const isAudited = auditedOperations.has(name) && input["dryRun"] !== true;
+      return isAudited ? audited(cluster, { name, schema: row.input, input }, run) : run();
     }
     const { runAsJob } = await import("../jobs/as-job.ts");
     return runAsJob({ name, row, input, target, cluster, find: () => finder(target), caller });
-  });
+  };
+  return reportingTo(reporter, () => (caller?.kind === "program" ? onBehalfOf(caller.by, work) : work()));
 }

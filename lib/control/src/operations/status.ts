@@ -53,7 +53,7 @@ export const rows = {
   }),
   events: row({
     scope: "shard",
-    input: { id: text, lines: count },
+    input: { id: text, lines: count, withoutRoutine: flag },
     requires: [],
     run: async (cluster, input) => (await import("../status/events.ts")).events(cluster, input.id, input),
   }),

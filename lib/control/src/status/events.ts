@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { type Condition, conditionOf, messageOf } from "@quorate/common";
 import { orchestratorErrors } from "@quorate/config/orchestrator-error-codes.ts";
 import { connectSidecar } from "@quorate/proto";
-import { type AuditEvent, AuditTrail, mergeEvents } from "@quorate/proto/coordination/events.ts";
+import { type AuditEvent, AuditTrail, isRoutine, mergeEvents } from "@quorate/proto/coordination/events.ts";
 import type { ClusterNode, Shard } from "../deployment/deployment.ts";
 import { grpcAddress, whyNoneAnswers } from "../deployment/observe.ts";
 import { warn } from "../report.ts";
@@ -64,6 +64,7 @@ export async function recordEvent({ file }: Shard, event: Omit<AuditEvent, "id" 
 
 export type EventsOptions = {
   readonly lines?: number;
+  readonly withoutRoutine?: boolean;
 };
 
 const defaultLines = 50;
@@ -80,7 +81,7 @@ export async function events(
   for (const node of silent) {
     warn(`${node} doesn't answer; what only it has is missing here`);
   }
-  return all.slice(-(options.lines ?? defaultLines));
+  return all.filter((event) => options.withoutRoutine !== true || !isRoutine(event)).slice(-(options.lines ?? defaultLines));
 }
 
 function find(all: readonly AuditEvent[], id: string): AuditEvent {

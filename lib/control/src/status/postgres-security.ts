@@ -36,3 +36,7 @@ export function securityWarning(version: string): string | undefined {
 export function securityWarnings(versions: readonly (string | null)[]): string[] {
   return [...new Set(versions.flatMap((version) => securityWarning(version ?? "") ?? []))];
 }
+
+/** For what people read every day. The page has the rest. */
+export const securityNotes = (versions: readonly (string | null)[]): string[] =>
+  securityWarnings(versions).map((text) => `${text.slice(0, text.indexOf(". "))} (docs/install.md#a-new-minor).`);

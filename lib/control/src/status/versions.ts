@@ -9,7 +9,7 @@ import { jobStatuses, jobWarnings, presentJobs } from "../jobs/view.ts";
 import { shellWord } from "../report.ts";
 import { clockWarnings, type NodeClock } from "./clocks.ts";
 import type { ClusterPicture } from "./cluster-status.ts";
-import { securityWarnings } from "./postgres-security.ts";
+import { securityNotes } from "./postgres-security.ts";
 
 export function versionLines(described: readonly Pick<Description, "node" | "versions">[]): string[] {
   const parts = (["sidecar", "gateway", "orchestrator", "postgres"] as const).flatMap((part) => {
@@ -91,7 +91,7 @@ export function warningsOf(
         (name) =>
           `In the database ${name}, text search and pg_trgm know only ASCII letters. To change that: quorate database fix-ctype ${shellWord(name)}`,
       ),
-    ...securityWarnings(described.map(({ versions }) => versions.postgres)),
+    ...securityNotes(described.map(({ versions }) => versions.postgres)),
     ...described.flatMap(({ node, warnings }) => warnings.map((warning) => `${node}: ${warning}`)),
   ].filter((line) => line !== false);
 }

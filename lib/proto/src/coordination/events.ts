@@ -21,8 +21,8 @@ export type AuditEvent = {
   readonly id: string;
   readonly at: string;
   readonly by: string;
-  readonly kind: "leader_change" | "repair" | "planned" | "backup";
-  /** This is a row of the failure table, an operator's verb, or a kind of backup event (docs/backup.md). */
+  readonly kind: "leader_change" | "repair" | "planned" | "backup" | "change";
+  /** This is a row of the failure table, an operator's verb, a kind of backup event (docs/backup.md), or what has changed. */
   readonly row: string;
   readonly reason: string;
   readonly outcome: string;
@@ -76,6 +76,21 @@ export function parseEvent(line: string): AuditEvent | undefined {
     return undefined;
   }
 }
+
+/**
+ * A node calls this for each event that it receives. A command calls itself "operator", and the web page names its
+ * login, so both get the name that the node has authenticated. Orchestrators and nodes keep their own names.
+ */
+export function withAuthor(line: string, nameOf: (claimed: string | undefined) => string): string {
+  const event = parseEvent(line);
+  return event !== undefined && (event.by === "operator" || event.row === "web")
+    ? JSON.stringify({ ...event, by: nameOf(event.row === "web" ? event.by : undefined) })
+    : line;
+}
+
+/** Each node that starts, or that has missed an election, is told whom to follow. */
+export const isRoutine = ({ row, ok }: AuditEvent): boolean =>
+  ok && ["node_fenced", "node_wrong_leader"].includes(row);
 
 /** Merges the nodes' events, so that each appears once, with the oldest first. */
 export function mergeEvents(

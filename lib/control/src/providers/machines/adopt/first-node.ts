@@ -52,7 +52,7 @@ export async function checkSource(source: string, dir: string, options: SourceOp
     return (await checkDirectory(source, dir, acceptsLoss)).plan;
   }
   using primary = await findPrimary(loginsOf(source, options), namePrefix);
-  return await checkPrimary(primary, acceptsLoss);
+  return await checkPrimary(primary, acceptsLoss, false);
 }
 
 /** `fill` makes the node's data, and returns its highest timeline. */
