@@ -103,7 +103,13 @@ test("restore --table and --database", async (t) => {
     const cert = path.join(on.root, "alice.pem");
     await on.done(2, `certs operator alice --out ${cert}`);
     const asAlice = async (...words: string[]): Promise<string> => {
-      const { code, stdout, stderr } = await quorate(...words, "--at", `127.0.0.1:${on.port(1)}`, "--cert", cert);
+      const { code, stdout, stderr } = await quorate(
+        ...words,
+        "--at",
+        `127.0.0.1:${on.port(1)}`,
+        "--cert",
+        cert,
+      );
       t.equal(code, 0, stderr || words.join(" "));
       return stdout;
     };

@@ -30,7 +30,12 @@ t.test("switchover --to each node in turn, then a stop and start of the whole cl
       recorded.filter(({ row }) => row === "switchover").map(({ outcome }) => outcome),
       [...others, first].map((to) => `${to} leads`),
     );
-    const why = await quorate("events", recorded.find(({ row }) => row === "switchover")?.id ?? "", "--dir", cluster.dir);
+    const why = await quorate(
+      "events",
+      recorded.find(({ row }) => row === "switchover")?.id ?? "",
+      "--dir",
+      cluster.dir,
+    );
     test.match(why.stdout, /decided from.*n1: connected; running/s);
     const again = await quorate("switchover", "--to", first, "--dir", cluster.dir);
     test.not(again.code, 0, "to the present leader is refused");

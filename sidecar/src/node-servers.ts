@@ -48,7 +48,10 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
     return reply;
   };
   const management = {
-    handlers: bindToNode(processHost, withOperators(checks.around({ ...withBundleHandlers(parts, operations), leave }))),
+    handlers: bindToNode(
+      processHost,
+      withOperators(checks.around({ ...withBundleHandlers(parts, operations), leave })),
+    ),
     openSocket: () => connect(`${paths.run}/.s.PGSQL.${config.ports.postgres}`),
     hasCertificates: config.tls !== undefined,
     isPeer: (name: string) => secrets.isPeer(name),

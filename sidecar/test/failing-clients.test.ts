@@ -129,7 +129,9 @@ t.test("a full lock table is reported with a remedy that needs no login", async 
 });
 
 t.test("failing logins name a role and a client", async (t) => {
-  const failed = [{ kind: "login", code: "28P01", count: 50, client: 'the role "synapse" from 10.0.0.7:4711' }];
+  const failed = [
+    { kind: "login", code: "28P01", count: 50, client: 'the role "synapse" from 10.0.0.7:4711' },
+  ];
   t.match(warningsAfter(times(6, { succeeded: {}, failed })), [
     { reason: /28P01.*, for example: the role "synapse" from 10.0.0.7:4711$/ },
   ]);

@@ -111,9 +111,16 @@ export function addEvents(program: Command): void {
         positiveInteger,
       ),
     )
-    .option("--json", "print the events, including routine repairs, as a JSON array, or one event as a JSON object")
+    .option(
+      "--json",
+      "print the events, including routine repairs, as a JSON array, or one event as a JSON object",
+    )
     .action(async (id: string | undefined, options) => {
-      await run("events", { ...options, id, withoutRoutine: !options.json }, (await import("../format/decisions.ts")).printEvents);
+      await run(
+        "events",
+        { ...options, id, withoutRoutine: !options.json },
+        (await import("../format/decisions.ts")).printEvents,
+      );
     });
 }
 

@@ -85,7 +85,13 @@ export class Outcomes {
     // PostgreSQL names a source file in each of its errors. The gateway's errors of these classes are about servers.
     const isOwn = !fields.has("F") && /^(08|53|57)/.test(code);
     const message = isOwn ? withoutNames(fields.get("M") ?? "").slice(0, maxMessageLength) : undefined;
-    this.#failed.set(key, { kind, code, count: (before?.count ?? 0) + 1, ...(message && { message }), ...(client && { client }) });
+    this.#failed.set(key, {
+      kind,
+      code,
+      count: (before?.count ?? 0) + 1,
+      ...(message && { message }),
+      ...(client && { client }),
+    });
   }
 
   /** Returns what has been counted since the last report. */

@@ -47,7 +47,8 @@ export const shownSetting = (name: string, value: unknown): string =>
 
 function shown(path: readonly string[], value: unknown): string {
   const name = path.at(-1) ?? "";
-  const safe = path.length === 2 && path[0] === "settings" ? shownSetting(name, value) : withoutSecrets(name, value);
+  const safe =
+    path.length === 2 && path[0] === "settings" ? shownSetting(name, value) : withoutSecrets(name, value);
   const text = safe === hidden ? "a hidden value" : JSON.stringify(safe);
   return text.length > maxValueLength ? `${text.slice(0, maxValueLength)}…` : text;
 }
@@ -61,13 +62,19 @@ function entriesOf(value: unknown): Record<string, unknown> | undefined {
   return byId.size === value.length && !byId.has(undefined) ? Object.fromEntries(byId) : undefined;
 }
 
-function listChanges(path: readonly string[], before: readonly unknown[], after: readonly unknown[]): string[] {
+function listChanges(
+  path: readonly string[],
+  before: readonly unknown[],
+  after: readonly unknown[],
+): string[] {
   const only = (list: readonly unknown[], other: readonly unknown[], verb: string): string[] =>
     list
       .filter((each) => !other.some((known) => isDeepStrictEqual(each, known)))
       .map((each) => `${path.join(".")}: ${verb} ${shown(path, each)}`);
   const changes = [...only(before, after, "removed"), ...only(after, before, "added")];
-  return changes.length > 0 || before.length + after.length === 0 ? changes : [`${path.join(".")}: reordered`];
+  return changes.length > 0 || before.length + after.length === 0
+    ? changes
+    : [`${path.join(".")}: reordered`];
 }
 
 function changesAt(path: readonly string[], before: unknown, after: unknown): string[] {
@@ -86,7 +93,9 @@ function changesAt(path: readonly string[], before: unknown, after: unknown): st
       return listChanges(path, from, to);
     }
   }
-  const [from, to] = [before, after].map((value) => (value === undefined || value === null ? "unset" : shown(path, value)));
+  const [from, to] = [before, after].map((value) =>
+    value === undefined || value === null ? "unset" : shown(path, value),
+  );
   return [from === to ? `${name}: changed` : `${name}: from ${from} to ${to}`];
 }
 

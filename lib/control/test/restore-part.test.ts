@@ -62,14 +62,28 @@ const sql = async (text: string, database = "postgres", side = live): Promise<un
   (await localQuery(side, text, { database })).flatMap(Object.values);
 const digest = (table: string, database = "postgres", side = live) =>
   sql(`select count(*), md5(string_agg(t::text, '' order by t::text)) from ${table} t`, database, side);
-const attempt = { leader: live, signal: new AbortController().signal, comment: "a copy", sent: () => undefined };
+const attempt = {
+  leader: live,
+  signal: new AbortController().signal,
+  comment: "a copy",
+  sent: () => undefined,
+};
 const restore = async (part: Promise<Part>, changes: object = {}): Promise<string> =>
   (await (await (await part).open(past)).copy({ ...attempt, ...changes })).join("\n");
 const table = (name: string, as?: string) => tablePart(live, "postgres", name, as);
 
 const small = { fsync: "off", shared_buffers: "16MB" };
 await makePostgresDirectory(past.server.place.data);
-await runProgram(binDir, "initdb", ["-D", past.server.place.data, "-N", "-U", "postgres", "-E", "UTF8", "--locale=C"]);
+await runProgram(binDir, "initdb", [
+  "-D",
+  past.server.place.data,
+  "-N",
+  "-U",
+  "postgres",
+  "-E",
+  "UTF8",
+  "--locale=C",
+]);
 await past.server.start(small);
 await sql(definitions + rows, "postgres", past);
 await sql("create database old template template0 encoding 'SQL_ASCII' owner shop", "postgres", past);
@@ -81,7 +95,11 @@ await sql(
   past,
 );
 await sql("create database orphan owner former", "postgres", past);
-await sql("create schema gone; create table gone.t as select 7 as id; alter table gone.t owner to former", "postgres", past);
+await sql(
+  "create schema gone; create table gone.t as select 7 as id; alter table gone.t owner to former",
+  "postgres",
+  past,
+);
 await past.server.stop();
 await run("cp", ["-a", past.server.place.data, live.server.place.data]);
 await Promise.all([past, live].map(({ server }) => server.start(small)));
@@ -108,7 +126,11 @@ t.test("a partitioned table with an odd name, whose types have changed", async (
   t.same(await sql(changesSql), [0], "no subscriber gets the rows");
   const sequence = `select last_value from "Sales; x"."Order ""Items""_id_seq"`;
   const before = await sql(sequence);
-  t.same(await sql(`insert into ${copy} (day) values (1) returning id > 2000 as a, n > 2000 as b, "a b"`), [true, true, "x"]);
+  t.same(await sql(`insert into ${copy} (day) values (1) returning id > 2000 as a, n > 2000 as b, "a b"`), [
+    true,
+    true,
+    "x",
+  ]);
   t.same([await sql(sequence), await sql("table fired")], [before, []]);
   t.not((await sql(changesSql))[0], 0, "control");
 

@@ -259,5 +259,8 @@ t.test("a query that is slightly or briefly slower is only a notice", async (t) 
     const slower = [{ fingerprint: "a", query: "select", slowdown: { beforeMs: 4.9, nowMs, sinceMs } }];
     return queryFindings({ slower } as unknown as QueriesResult)[0]?.severity;
   };
-  t.same([severityOf(10, 50_000), severityOf(500, 8_000), severityOf(500, 50_000)], ["notice", "notice", "warning"]);
+  t.same(
+    [severityOf(10, 50_000), severityOf(500, 8_000), severityOf(500, 50_000)],
+    ["notice", "notice", "warning"],
+  );
 });

@@ -22,7 +22,7 @@ import { ZodError } from "zod";
 import type { errorTable } from "./error-codes.ts";
 import { conditionHeader, inPlainWords, transportCondition } from "./failure-words.ts";
 import { Line, type Use } from "./line.ts";
-import { accessTo, behalfHeader, presentBehalf, clusterHeader, serverNameFor } from "./tls.ts";
+import { accessTo, behalfHeader, clusterHeader, presentBehalf, serverNameFor } from "./tls.ts";
 import type * as t from "./types.ts";
 import { suspendedRestMs } from "./types.ts";
 import { type Codec, codecs, SidecarService, statusCodec } from "./wire.ts";

@@ -18,12 +18,16 @@ import { auditedName, operatorIn } from "./tls.ts";
 import { ManagementService } from "./wire.ts";
 
 export type * from "./operations.ts";
-export { onBehalfOf } from "./tls.ts";
 export { observingOperations, secretNames } from "./operations.ts";
+export { onBehalfOf } from "./tls.ts";
 
 /** `signal`: the caller has given up. `operator`: its name, unless the operation is open to all parts of the cluster. */
 export type OperationHandlers = {
-  readonly [Name in Operation]: (request: RequestOf<Name>, signal: AbortSignal, operator?: string) => Promise<ReplyOf<Name>>;
+  readonly [Name in Operation]: (
+    request: RequestOf<Name>,
+    signal: AbortSignal,
+    operator?: string,
+  ) => Promise<ReplyOf<Name>>;
 };
 
 export type ManagementOptions = {
@@ -49,7 +53,10 @@ function admit(
   const certificate = options.hasCertificates ? call.getAuthContext().sslPeerCertificate : undefined;
   const name = operatorIn(certificate);
   if (options.hasCertificates && name === undefined) {
-    throw protoErrors.error("not_an_operator", `the certificate of ${certificate?.subject.CN} is not an operator's`);
+    throw protoErrors.error(
+      "not_an_operator",
+      `the certificate of ${certificate?.subject.CN} is not an operator's`,
+    );
   }
   return auditedName(name, call.metadata);
 }

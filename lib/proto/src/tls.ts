@@ -7,7 +7,13 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { isIP } from "node:net";
 import { checkServerIdentity, type PeerCertificate } from "node:tls";
-import { type ChannelCredentials, credentials, experimental, type Metadata, ServerCredentials } from "@grpc/grpc-js";
+import {
+  type ChannelCredentials,
+  credentials,
+  experimental,
+  type Metadata,
+  ServerCredentials,
+} from "@grpc/grpc-js";
 import { SecretFile, type TlsFiles, type TlsTexts } from "@quorate/common";
 import { Certificates } from "./certificates.ts";
 import { RenewedCredentials } from "./renewed-credentials.ts";

@@ -36,23 +36,29 @@ export function withOperators(handlers: OperationHandlers): OperationHandlers {
 export async function auditChange(
   before: ClusterRecord,
   after: ClusterRecord,
-  { operator, status, keep }: { operator: string | undefined; status: NodeStatus; keep: (line: string) => Promise<void> },
+  {
+    operator,
+    status,
+    keep,
+  }: { operator: string | undefined; status: NodeStatus; keep: (line: string) => Promise<void> },
 ): Promise<void> {
-  const lines = [...Map.groupBy(recordChanges(before, after), ({ field }) => field)].map(([field, changes]) => {
-    const outcome = changes.map(({ text }) => text).join("; ");
-    const event: AuditEvent = {
-      id: `change-${randomBytes(6).toString("hex")}`,
-      at: new Date().toISOString(),
-      by: operator ?? status.node,
-      kind: "change",
-      row: field,
-      reason: operator === undefined ? "decided by the leader" : "requested by an operator",
-      outcome: outcome.length > maxOutcomeLength ? `${outcome.slice(0, maxOutcomeLength)}…` : outcome,
-      ok: !outcome.startsWith("failed:"),
-      durationMs: 0,
-    };
-    return JSON.stringify(event);
-  });
+  const lines = [...Map.groupBy(recordChanges(before, after), ({ field }) => field)].map(
+    ([field, changes]) => {
+      const outcome = changes.map(({ text }) => text).join("; ");
+      const event: AuditEvent = {
+        id: `change-${randomBytes(6).toString("hex")}`,
+        at: new Date().toISOString(),
+        by: operator ?? status.node,
+        kind: "change",
+        row: field,
+        reason: operator === undefined ? "decided by the leader" : "requested by an operator",
+        outcome: outcome.length > maxOutcomeLength ? `${outcome.slice(0, maxOutcomeLength)}…` : outcome,
+        ok: !outcome.startsWith("failed:"),
+        durationMs: 0,
+      };
+      return JSON.stringify(event);
+    },
+  );
   const peers = new Peers();
   void Promise.all(lines.map((line) => peers.tell(status, line))).finally(() => peers.close());
   await Promise.all(lines.map(keep));

@@ -213,8 +213,9 @@ export class RecordStore {
       throw refuse("another leader has changed the cluster's record meanwhile: try again");
     }
     const { keepEvent: keep, status, logger } = this.#options;
-    await (keep && auditChange(before.record, record, { operator, status: status(), keep }))?.catch((error: unknown) =>
-      logger.warn({ err: error }, "a change of the record is missing in this node's audit trail"),
+    await (keep && auditChange(before.record, record, { operator, status: status(), keep }))?.catch(
+      (error: unknown) =>
+        logger.warn({ err: error }, "a change of the record is missing in this node's audit trail"),
     );
     const former = this.peers;
     await this.#copy(record);

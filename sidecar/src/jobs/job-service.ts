@@ -80,7 +80,9 @@ export class JobService implements Part {
       }
       if (change !== undefined) {
         const by = askingOperator() ?? "operator";
-        await this.#change(change.kind === "begin" ? { ...change, request: { ...change.request, by } } : change);
+        await this.#change(
+          change.kind === "begin" ? { ...change, request: { ...change.request, by } } : change,
+        );
       }
       return { ...this.#view(), output: this.#output };
     },

@@ -56,7 +56,9 @@ const ruleOf = (line: HbaLine): AccessRule => ({
 /** Without its options, which may have the password for LDAP. */
 function describeLine(line: HbaLine): string {
   const { place, type, databases, users, method } = line;
-  return type === null ? place : `${place} (${[type, databases, users, ruleOf(line)["address"], method].join(" ")})`;
+  return type === null
+    ? place
+    : `${place} (${[type, databases, users, ruleOf(line)["address"], method].join(" ")})`;
 }
 
 /** `ownRoles` may log in from everywhere, as in every cluster. */

@@ -76,9 +76,9 @@ export async function check(
   ];
   const left = Object.keys(facts.settings).filter((name) => !Object.hasOwn(trial.settings, name));
   if (!isBrief) {
-  say(`settings that come along: ${Object.keys(trial.settings).join(", ") || "none"}`);
-  say(`settings that the nodes choose themselves: ${left.sort().join(", ") || "none"}`);
-  say(`access rules from pg_hba.conf: ${rules.access.length - 1}`);
+    say(`settings that come along: ${Object.keys(trial.settings).join(", ") || "none"}`);
+    say(`settings that the nodes choose themselves: ${left.sort().join(", ") || "none"}`);
+    say(`access rules from pg_hba.conf: ${rules.access.length - 1}`);
   }
   sayFindings(findings.toSorted((a, b) => a.level.localeCompare(b.level)));
   const blocking = findings.filter(({ level }) => level === "blocks").length;

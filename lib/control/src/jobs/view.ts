@@ -109,7 +109,8 @@ export function commandOf(
         return `${shellWord(setting)}=${shown === "…" ? shown : shellWord(shown)}`;
       });
     }
-    const isArgument = key === "ids" || key === (name === "restore" ? "word" : "name") || required.includes(key);
+    const isArgument =
+      key === "ids" || key === (name === "restore" ? "word" : "name") || required.includes(key);
     return [value].flat().flatMap((each) => [...(isArgument ? [] : [option]), shellWord(String(each))]);
   });
   return ["quorate", name, ...words].join(" ");

@@ -30,7 +30,10 @@ export async function audited<T>(
     ok = true;
     return result;
   } finally {
-    const [{ recordEvent }, { commandOf }] = await Promise.all([import("../status/events.ts"), import("../jobs/view.ts")]);
+    const [{ recordEvent }, { commandOf }] = await Promise.all([
+      import("../status/events.ts"),
+      import("../jobs/view.ts"),
+    ]);
     const command = commandOf(name.replace(/ --.*/, ""), schema, input, {});
     await recordEvent(cluster, {
       by: "operator",

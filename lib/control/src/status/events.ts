@@ -81,7 +81,9 @@ export async function events(
   for (const node of silent) {
     warn(`${node} doesn't answer; what only it has is missing here`);
   }
-  return all.filter((event) => options.withoutRoutine !== true || !isRoutine(event)).slice(-(options.lines ?? defaultLines));
+  return all
+    .filter((event) => options.withoutRoutine !== true || !isRoutine(event))
+    .slice(-(options.lines ?? defaultLines));
 }
 
 function find(all: readonly AuditEvent[], id: string): AuditEvent {

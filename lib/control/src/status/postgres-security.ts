@@ -39,4 +39,6 @@ export function securityWarnings(versions: readonly (string | null)[]): string[]
 
 /** For what people read every day. The page has the rest. */
 export const securityNotes = (versions: readonly (string | null)[]): string[] =>
-  securityWarnings(versions).map((text) => `${text.slice(0, text.indexOf(". "))} (docs/install.md#a-new-minor).`);
+  securityWarnings(versions).map(
+    (text) => `${text.slice(0, text.indexOf(". "))} (docs/install.md#a-new-minor).`,
+  );
