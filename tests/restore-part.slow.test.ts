@@ -4,7 +4,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { chmodSync, mkdirSync, readdirSync } from "node:fs";
 import path from "node:path";
-import { commandLine, processFacts, sendSignal } from "@quorate/common";
+import { commandLine, descendants, processFacts, sendSignal } from "@quorate/common";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { quorate, quorateBin } from "@quorate/lab/clusters/cluster.ts";
 import { test } from "tap";
@@ -36,11 +36,11 @@ test("restore --table and --database", async (t) => {
   await sql("create table notes as select i, md5(i::text) from generate_series(1, 100000) i", "old");
   await on.done(1, "backup now");
   await sql("delete from notes where i = 5", "old");
-  await sql("create database newer");
-  await sql("create table t as select 7 as id", "newer");
+  await sql("create database shop");
+  await sql("create table orders as select generate_series(1, 50000) as id; alter table orders owner to app", "shop");
   const notes = await digest("notes", "old");
   const [moment] = await sql("select clock_timestamp()::text");
-  await sql("update t set id = 8", "newer");
+  await sql("delete from orders where id > 7", "shop");
   await sql("drop database old");
 
   const start = (args: readonly string[], env: object = {}) => {
@@ -62,15 +62,25 @@ test("restore --table and --database", async (t) => {
   /** The command stops itself when it has sent a mebibyte. */
   const inTheMiddle = async (...args: string[]) => {
     const command = start(args, { QUORATE_TEST_END_AT_STEP: "1", QUORATE_TEST_FREEZE: "yes" });
-    const isFrozen = (): boolean => (processFacts(command.pid)?.state ?? "T") === "T";
-    await on.until("the first rows", isFrozen);
-    return command;
+    // The launcher may run the command in another process.
+    const frozen = () =>
+      [processFacts(command.pid), ...descendants(command.pid)].find((each) => each?.state === "T")?.pid;
+    await on.until("the first rows", () => frozen() !== undefined);
+    return { ...command, pid: frozen() ?? command.pid };
   };
 
   await t.test("a table of a database that is newer than the backup", async (t) => {
-    t.match(await restore("--database", "newer", "--table", "t"), { code: 0 });
-    t.same(await sql("table t_restored", "newer"), [7]);
+    t.match(await restore("--database", "shop", "--table", "orders"), { code: 0 });
+    t.same(await sql("select count(*)::int from orders_restored", "shop"), [50_000]);
     t.ok(isClean());
+  });
+
+  await t.test("the first database, as of now", async (t) => {
+    await sql("create table t as select 7 as id");
+    const { code, stdout } = await on.run(1, "restore latest --database app --json");
+    t.match([code, JSON.parse(stdout)], [0, { name: "app_restored" }]);
+    t.same(await sql("table t", "app_restored"), [7]);
+    await sql("drop database app_restored with (force)");
   });
 
   for (const signal of ["SIGINT", "SIGKILL"] as const) {
@@ -94,7 +104,7 @@ test("restore --table and --database", async (t) => {
     const { code, said } = await command.ended;
     t.match({ code, said }, { code: 0, said: /the leader has changed/ });
     t.notMatch(said, /all of them/, "the other databases were left out");
-    t.same(await databases(), ["app", "newer", "old_restored"]);
+    t.same(await databases(), ["old_restored", "shop"]);
     t.same(await digest("notes", "old_restored"), notes);
     t.ok(isClean());
   });
@@ -118,7 +128,7 @@ test("restore --table and --database", async (t) => {
     t.match(await asAlice("job", "list"), /alice.*work_mem=9MB|work_mem=9MB.*alice/);
     const trail = await asAlice("events");
     t.comment(trail);
-    t.match(trail, /alice settings: .*settings.work_mem: from unset to "9MB"/);
+    t.match(trail, /alice settings_changed: .*settings.work_mem: from unset to "9MB"/);
     t.match(trail, /alice role: .*finished: quorate role create reporter/);
     t.match(trail, /n2 restore: .*finished: quorate restore .*--database old/);
     t.match(trail, /n1 failover: /);

@@ -50,7 +50,7 @@ export async function auditChange(
         at: new Date().toISOString(),
         by: operator ?? status.node,
         kind: "change",
-        row: field,
+        row: field === "job" ? field : `${field}_changed`,
         reason: operator === undefined ? "decided by the leader" : "requested by an operator",
         outcome: outcome.length > maxOutcomeLength ? `${outcome.slice(0, maxOutcomeLength)}…` : outcome,
         ok: !outcome.startsWith("failed:"),

@@ -16,7 +16,6 @@ import type { JobRules } from "../jobs/as-job.ts";
 import type { Caller } from "../jobs/driver.ts";
 import { isInJob } from "../jobs/steps.ts";
 import { type Done, done, type Reporter, reportingTo } from "../report.ts";
-import { audited, auditedOperations } from "./audited.ts";
 import { type DeploymentKind, type Requirement, unmet } from "./capabilities.ts";
 
 export type { JobRules };
@@ -154,6 +153,22 @@ export const withoutReleaseCheck: ReadonlySet<string> = new Set([
   "node kill",
 ]);
 
+/**
+ * The leader writes each job and each change of the record into the audit trail. These operations change the database
+ * itself or issue a credential, so their command is written there.
+ */
+const auditedOperations: ReadonlySet<string> = new Set([
+  "role create",
+  "role password",
+  "database create",
+  "database fix-ctype",
+  "login allow",
+  "login revoke",
+  "certs operator",
+  "certs renew",
+  "restore --database",
+]);
+
 /** Validates, finds the cluster, refuses, runs. */
 export function performRow(
   name: string,
@@ -195,8 +210,11 @@ export function performRow(
     });
     if (!isContinued && !isJob(row, cluster, input)) {
       const run = () => row.run(cluster, input, target);
-      const isAudited = auditedOperations.has(name) && input["dryRun"] !== true;
-      return isAudited ? audited(cluster, { name, schema: row.input, input }, run) : run();
+      if (!auditedOperations.has(name) || input["dryRun"] === true) {
+        return run();
+      }
+      const command = (await import("../jobs/view.ts")).commandOf(name.replace(/ --.*/, ""), row.input, input, {});
+      return (await import("../status/events.ts")).audited(cluster, name.replace(/ .*/, ""), command, run);
     }
     const { runAsJob } = await import("../jobs/as-job.ts");
     return runAsJob({ name, row, input, target, cluster, find: () => finder(target), caller });

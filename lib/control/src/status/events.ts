@@ -62,6 +62,30 @@ export async function recordEvent({ file }: Shard, event: Omit<AuditEvent, "id" 
   return count;
 }
 
+/**
+ * For a change that the leader can't see in the record. The nodes add the operator's name. A failure is recorded too,
+ * because it may have come after the change.
+ */
+export async function audited<T>(cluster: Shard, row: string, what: string, work: () => Promise<T>): Promise<T> {
+  const startedMs = performance.now();
+  let ok = false;
+  try {
+    const result = await work();
+    ok = true;
+    return result;
+  } finally {
+    await recordEvent(cluster, {
+      by: "operator",
+      kind: "change",
+      row,
+      reason: "requested by an operator",
+      outcome: `${ok ? "finished" : "failed"}: ${what}`,
+      ok,
+      durationMs: Math.round(performance.now() - startedMs),
+    });
+  }
+}
+
 export type EventsOptions = {
   readonly lines?: number;
   readonly withoutRoutine?: boolean;

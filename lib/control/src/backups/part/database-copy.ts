@@ -11,6 +11,7 @@ import { unsafeChecksSql } from "@quorate/common/postgres/unsafe-checks.ts";
 import { quoteIdentifier, quoteLiteral } from "@quorate/wire/quote.ts";
 import type pg from "pg";
 import { bad } from "../../error-codes.ts";
+import { say } from "../../report.ts";
 import { column, plainSession } from "../../shards/sessions.ts";
 import {
   type Attempt,
@@ -56,6 +57,7 @@ async function stream(past: Past, database: string, encoding: string, attempt: A
         PGHOST: libpqHost(socketDirectory),
         PGPORT: String(port),
         PGUSER: "postgres",
+        PGAPPNAME: database,
         PGOPTIONS: `${plainSession} ${copySession}`,
       },
     });
@@ -154,7 +156,8 @@ async function openPast(past: Past, database: string, name: string): Promise<Pas
     bytes,
     async copy(attempt) {
       await dropUnfinished(attempt.leader);
-      await using own = new CopySessions(attempt.signal);
+      // A signal must not cut these off, because the lock has to be free before the caller cleans up.
+      await using own = new CopySessions();
       const live = await own.open(attempt.leader, "postgres");
       await live.query("select pg_advisory_lock(hashtextextended($1, 0))", [unfinished]);
       try {
@@ -171,7 +174,9 @@ async function openPast(past: Past, database: string, name: string): Promise<Pas
           alter database ${unfinished} rename to ${quoteIdentifier(name)}`);
         return notes;
       } finally {
-        await live.query("select pg_advisory_unlock_all()").catch(() => undefined);
+        // A CREATE DATABASE that is still running could otherwise commit after the clean-up.
+        const endSql = `select pg_terminate_backend(pid, 10000) from pg_stat_activity where application_name = '${unfinished}'`;
+        await live.query(`${endSql}; select pg_advisory_unlock_all()`).catch(() => undefined);
       }
     },
   };
@@ -185,13 +190,16 @@ export async function databasePart(
   if (["postgres", "template0"].includes(database)) {
     throw bad(`the database ${database} belongs to the cluster itself: name one of your own, or add --table`);
   }
-  const commentOn = async (server: LocalServer): Promise<string | undefined> => {
+  const commentOn = async (server: LocalServer, of = name): Promise<string | undefined> => {
     await using sessions = new CopySessions();
     const sql = "select shobj_description(oid, 'pg_database') from pg_database where datname = $1";
-    return (await column(await sessions.open(server, "postgres"), sql, [checkedName(name)]))[0];
+    return (await column(await sessions.open(server, "postgres"), sql, [checkedName(of)]))[0];
   };
   if ((await commentOn(leader)) !== undefined) {
     throw nameTaken(`the database ${name}`);
+  }
+  if ((await commentOn(leader, database)) === undefined) {
+    say(`the cluster has no database ${database} now: looking for it in the backup`);
   }
   return {
     original: `the database ${database}`,

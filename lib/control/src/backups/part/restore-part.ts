@@ -45,9 +45,10 @@ export type PartRequest = RestoreRequest & {
 const measureMs = 2_000;
 const mebibyte = 2 ** 20;
 
-/** pgBackRest always restores PostgreSQL's own databases. */
+/** Null if no database can be left out. pgBackRest selects only among those with a user's id, which the first one lacks. */
 const otherBytesSql = `select sum(pg_database_size(oid))::float8 as bytes from pg_database
-  where oid >= 16384 and datname <> $1 and datconnlimit <> -2`;
+  where oid >= 16384 and datname <> $1 and datconnlimit <> -2
+    and not exists (select from pg_database where datname = $1 and oid < 16384)`;
 
 /** Repeats `work` if it fails and another node leads by then. */
 function onLeader<T>(
@@ -154,7 +155,7 @@ export async function restorePart(
       checkEra(timeline, closed);
       const { into: _, ...shown } = showPlan(found, request);
       const plan = { ...shown, database, name: part.name };
-      const canSkip = typeof otherBytes === "number" && !/^(postgres|template1)$/.test(database);
+      const canSkip = typeof otherBytes === "number";
       const wish = { source, found, dir, database, signal, otherBytes: canSkip ? otherBytes : undefined };
       if (dryRun) {
         const lack = await lackOfRoom(roomFor(wish));
