@@ -37,7 +37,10 @@ test("restore --table and --database", async (t) => {
   await on.done(1, "backup now");
   await sql("delete from notes where i = 5", "old");
   await sql("create database shop");
-  await sql("create table orders as select generate_series(1, 50000) as id; alter table orders owner to app", "shop");
+  await sql(
+    "create table orders as select generate_series(1, 50000) as id; alter table orders owner to app",
+    "shop",
+  );
   const notes = await digest("notes", "old");
   const [moment] = await sql("select clock_timestamp()::text");
   await sql("delete from orders where id > 7", "shop");

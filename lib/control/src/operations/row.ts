@@ -213,7 +213,12 @@ export function performRow(
       if (!auditedOperations.has(name) || input["dryRun"] === true) {
         return run();
       }
-      const command = (await import("../jobs/view.ts")).commandOf(name.replace(/ --.*/, ""), row.input, input, {});
+      const command = (await import("../jobs/view.ts")).commandOf(
+        name.replace(/ --.*/, ""),
+        row.input,
+        input,
+        {},
+      );
       return (await import("../status/events.ts")).audited(cluster, name.replace(/ .*/, ""), command, run);
     }
     const { runAsJob } = await import("../jobs/as-job.ts");

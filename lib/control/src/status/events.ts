@@ -66,7 +66,12 @@ export async function recordEvent({ file }: Shard, event: Omit<AuditEvent, "id" 
  * For a change that the leader can't see in the record. The nodes add the operator's name. A failure is recorded too,
  * because it may have come after the change.
  */
-export async function audited<T>(cluster: Shard, row: string, what: string, work: () => Promise<T>): Promise<T> {
+export async function audited<T>(
+  cluster: Shard,
+  row: string,
+  what: string,
+  work: () => Promise<T>,
+): Promise<T> {
   const startedMs = performance.now();
   let ok = false;
   try {
