@@ -15,6 +15,7 @@ import {
   parseZones,
 } from "@quorate/control/providers/local/plan.ts";
 import { Argument, type Command, Option } from "commander";
+import { addDeclared } from "./commands/declared.ts";
 import { addExtensions } from "./commands/extensions.ts";
 import { addFleet } from "./commands/fleet.ts";
 import { addRest, addTracing } from "./commands/gateways.ts";
@@ -64,6 +65,7 @@ export function buildProgram(exit: Exit): Command {
   addNodes(program);
   addExplanations(program);
   addOperations(program);
+  addDeclared(program, exit);
   addExtensions(program);
   addRegions(program);
   addRestore(program);

@@ -1,9 +1,10 @@
-/** What users write: Cluster, Backup and Restore. The definitions for the API server are made from these schemas. */
-import { bundleNameSchema } from "@quorate/config/bundle.ts";
+/**
+ * What users write: Cluster, Backup and Restore. The definitions for the API server are made from these schemas. A Cluster
+ * extends the sections that it shares with the file of `quorate apply`, and has stricter names, from which objects get theirs.
+ */
 import { delaySecondsSchema, prioritiesSchema, returnAfterSchema } from "@quorate/config/leadership.ts";
-import { localeSchema } from "@quorate/config/locale.ts";
-import { loginMethods } from "@quorate/config/login-roles.ts";
 import { majors } from "@quorate/config/majors.ts";
+import * as declared from "@quorate/control/declared/schema.ts";
 import { z } from "zod";
 
 /** Checked by the API server, so that `kubectl apply` refuses. */
@@ -28,13 +29,12 @@ const size = z
   .string()
   .regex(/^[1-9][0-9]*[MGT]i$/)
   .max(12);
-const locale = localeSchema.describe("Like en_US.UTF-8 or icu:de-DE. Only at first.");
 const sameLocale: [string, string] = [
   "has(self.locale) == has(oldSelf.locale) && (!has(self.locale) || self.locale == oldSelf.locale)",
   "the locale is only set at first: import into a new database",
 ];
 const texts = z.record(z.string(), z.string());
-const anything = z.record(z.string(), z.unknown());
+const { anything } = declared;
 
 const pods = z.object({
   resources: anything.optional(),
@@ -76,6 +76,7 @@ const bucketSecret = objectName
     "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, gcs.json, or AZURE_STORAGE_KEY; if needed AWS_REGION, AWS_ENDPOINT_URL, ca.crt. Default: the pod's identity.",
   );
 
+// The order of these fields is part of the pods' prints.
 const backup = z
   .object({
     url: bucketUrl.optional(),
@@ -88,7 +89,7 @@ const backup = z
     restoreTestSize: size
       .optional()
       .describe("Each node gets a second volume of this size for restore tests."),
-    settings: anything.optional().describe("schedule, retention, archive …, as in docs/backup.md."),
+    settings: declared.backup.shape.settings,
   })
   .meta(rules(["has(self.url) != has(self.claim)", "name either url or claim"]));
 
@@ -110,7 +111,7 @@ const gateways = z
       .describe("A gateway that must stop gets no new clients, and serves its present ones for so long."),
     serviceType: z.enum(["ClusterIP", "NodePort", "LoadBalancer"]).default("ClusterIP"),
     serviceAnnotations: texts.optional(),
-    settings: anything.optional().describe("pool, limits, access …, as in docs/settings.md."),
+    ...declared.gateways.shape,
     pods: pods.optional(),
   })
   .meta(
@@ -143,7 +144,7 @@ const rest = z.object({
   jwtSecret: objectName
     .optional()
     .describe("With the key jwtSecret: a secret, public keys, or their URL. Default: a random secret."),
-  settings: anything.optional().describe("database, schemas, anonRole …, as in docs/rest.md."),
+  settings: declared.rest.shape.settings,
 });
 
 const moment = {
@@ -158,35 +159,21 @@ const named = <T extends z.ZodType>(each: T) =>
     .max(200)
     .meta({ "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"] });
 
-const role = z.object({
-  name: sqlName.meta(
-    rules(["!self.matches('^(app$|postgres$|quorate_|pg_)')", "the cluster uses this name itself"]),
-  ),
+const notOwn = rules([
+  "!self.matches('^(app$|postgres$|quorate_|pg_)')",
+  "the cluster uses this name itself",
+]);
+
+const role = declared.role.extend({
+  name: sqlName.meta(notOwn),
   passwordSecret: objectName.optional().describe("With the key password. Default: a random password."),
 });
 
-const logins = z.object({
-  ldap: anything.optional().describe("urls, and userDn or searchBase …, as in docs/security.md."),
+const logins = declared.logins.extend({
   ldapPasswordSecret: objectName.optional().describe("With the key password, for ldap.bindDn."),
-  oauth: anything.optional().describe("issuer, audience …"),
-  skipTrial: z.boolean().optional().describe("Use ldap and oauth without trying them first."),
-  certificate: anything.optional().describe("ca: the authorities of clients, as PEM."),
-  roles: named(
-    z.object({
-      name: z
-        .string()
-        .min(1)
-        .max(63)
-        .meta(
-          rules(["!self.matches('^(app$|postgres$|quorate_|pg_)')", "the cluster uses this name itself"]),
-        ),
-      method: z.enum(loginMethods),
-    }),
-  )
+  roles: named(declared.loginRole.extend({ name: declared.loginRole.shape.name.meta(notOwn) }))
     .default([])
     .describe("Missing ones are made."),
-  hba: z.string().max(65_536).optional().describe("More lines for pg_hba.conf."),
-  ident: z.string().max(65_536).optional().describe("Lines for pg_ident.conf."),
 });
 
 const leader = z.object({
@@ -204,8 +191,8 @@ const delayedObservers = z.object({
   delaySeconds: delaySecondsSchema.min(1).describe("They replay each commit so long after it was made."),
 });
 
-const database = z
-  .object({ name: sqlName, owner: sqlName.default("app"), locale: locale.optional() })
+const database = declared.database
+  .extend({ name: sqlName, owner: sqlName.default("app") })
   .meta(
     rules(["self.owner == oldSelf.owner", "the owner is only set at first: use ALTER DATABASE"], sameLocale),
   );
@@ -274,16 +261,8 @@ export const clusterSpecSchema = z
           .meta(rules(["self >= oldSelf", "can't be lowered: restore a backup"]))
           .optional()
           .describe("A higher one STOPS the cluster for pg_upgrade."),
-        locale: locale.optional(),
-        settings: anything.default({}),
-        extensions: z
-          .array(bundleNameSchema.max(63))
-          .max(50)
-          .meta({ "x-kubernetes-list-type": "set" })
-          .optional()
-          .describe(
-            "Extensions that the image has, like pgvector or pg_cron. A change may restart each node.",
-          ),
+        locale: declared.database.shape.locale,
+        ...declared.postgres.shape,
       })
       .meta(rules(sameLocale))
       .prefault({}),

@@ -70,7 +70,7 @@ t.test("gateways don't get settings or a password that fail, and the conditions 
 
 t.test("what nodes or gateways would refuse isn't accepted", async (t) => {
   const refusal = (logins: object, more = {}) => new World().change({ logins, ...more });
-  t.match(refusal({ ldap: { urls: ldap.urls } }), /^logins: ldap: needs either/);
+  t.match(refusal({ ldap: { urls: ldap.urls } }), /^logins.ldap: needs either/);
   t.match(refusal({ ldap: { ...ldap, bindDn: "cn=a" } }), /go together/);
   t.match(
     refusal({ ldap: { ...ldap, passwordFile: "/etc/quorate/keys/password" } }),

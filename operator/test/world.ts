@@ -5,6 +5,7 @@ import { bundlesIn, withBundles } from "@quorate/config/bundles/list.ts";
 import type { RecordedPreference } from "@quorate/config/leadership.ts";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { changeProblem, nodeId, preferredTo, type Ruleset } from "@quorate/consensus";
+import { recordedLogins } from "@quorate/control/declared/schema.ts";
 import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import { settingsOf, usablePart, whyRefused } from "../src/decide/accept.ts";
 import {
@@ -22,7 +23,6 @@ import {
   usableLogins,
 } from "../src/decide/login-services.ts";
 import { nextSteps } from "../src/decide/steps.ts";
-import { recordedLogins } from "../src/logins.ts";
 import {
   hasGrown,
   hasPod,

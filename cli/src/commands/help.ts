@@ -19,6 +19,8 @@ const tasks: Readonly<Record<string, readonly string[]>> = {
   ],
   "Look inside the database:": ["sessions", "locks", "session", "tables", "indexes", "vacuum"],
   "Change the cluster:": [
+    "apply",
+    "export",
     "switchover",
     "failover",
     "leader",

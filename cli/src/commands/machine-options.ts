@@ -2,7 +2,7 @@
 
 import { existsSync } from "node:fs";
 import path from "node:path";
-import { formats, messageOf, stamped, usualHost, writeCheckedJson } from "@quorate/common";
+import { formats, livePid, messageOf, stamped, usualHost, writeCheckedJson } from "@quorate/common";
 import type { RepositoryChoice } from "@quorate/config/backup-config.ts";
 import { newToken, type Welcome } from "@quorate/config/joining.ts";
 import { machineFiles } from "@quorate/config/machine-files.ts";
@@ -35,6 +35,12 @@ import {
   listenForName,
   writeNode,
 } from "@quorate/control/providers/machines/node-files.ts";
+import {
+  type Asked,
+  type MadeNode,
+  madeBySameRequest,
+  rememberRequest,
+} from "@quorate/control/providers/machines/same-request.ts";
 import {
   checkSystemd,
   giveToPostgres,
@@ -130,31 +136,59 @@ async function start(
   { node, shared, mayLackCommits }: Welcome & { readonly mayLackCommits?: string },
   options: MachineOptions,
   tokens: readonly string[],
+  asked?: Asked,
 ): Promise<void> {
   const dir = nodeDir(options.dir);
+  const made = { cluster: shared.cluster, node: node.id, address: formatAddress(node), tokens: [...tokens] };
+  if (asked !== undefined) {
+    await rememberRequest(dir, asked, made);
+  }
   if (isRoot()) {
     await giveToPostgres(dir);
   }
   if (leaveContext(dir)) {
     say(`Your commands now go to this node's cluster. "quorate context" shows and changes that.`);
   }
+  await runMade({ ...made, changed: true, ...(mayLackCommits && { mayLackCommits }) }, options);
+}
+
+async function runMade(
+  made: MadeNode & { readonly changed: boolean },
+  options: MachineOptions,
+): Promise<void> {
+  const dir = nodeDir(options.dir);
   if (options.systemd === true) {
-    await startBySystemd(dir, node.id);
+    await startBySystemd(dir, made.node);
   }
-  const result = {
-    cluster: shared.cluster,
-    node: node.id,
-    address: formatAddress(node),
-    dir,
-    tokens,
-    ...(mayLackCommits && { mayLackCommits }),
-  };
-  await reporter().event({ kind: "ready", result });
+  await reporter().event({ kind: "ready", result: { ...made, dir } });
+  if (options.systemd === true || livePid(nodePaths(dir).pidFile) !== undefined) {
+    return;
+  }
   if (options.start === false) {
     say(`Start it with: quorate node run --dir ${shellWord(dir)}`);
-  } else if (options.systemd !== true) {
+  } else {
     await runInForeground(dir);
   }
+}
+
+/** The options that decide which node a command makes. */
+function askedBy(command: string, options: MachineOptions): Asked {
+  const names = [...variables, "set", "adopt", "observer", "timeline", "repository", "single"] as const;
+  return { command, ...Object.fromEntries(names.map((name) => [name, options[name]])) };
+}
+
+/** Returns false if the directory has no node yet. A script that runs again gets the same result as before. */
+async function repeat(asked: Asked, options: MachineOptions): Promise<boolean> {
+  const dir = nodeDir(options.dir);
+  const made = options.printConfig === true ? undefined : await madeBySameRequest(dir, asked);
+  if (made !== undefined) {
+    say(`This machine is node ${made.node} of the cluster ${made.cluster} already.`);
+    if (options.systemd === true) {
+      await checkSystemd(dir);
+    }
+    await runMade({ ...made, changed: false }, options);
+  }
+  return made !== undefined;
 }
 
 const adoption = () => import("@quorate/control/providers/machines/adopt/first-node.ts");
@@ -196,6 +230,10 @@ export async function init(given: MachineOptions): Promise<void> {
   }
   if (source !== undefined && options.dryRun === true) {
     return checkAdoption(source, options);
+  }
+  const asked = askedBy("init", options);
+  if (await repeat(asked, options)) {
+    return;
   }
   const { address, ...rest } = await machineFor(options);
   const { backup, appPassword, single, resourceManagerId: id } = options;
@@ -264,7 +302,7 @@ export async function init(given: MachineOptions): Promise<void> {
   } else {
     invite(welcome, printed, options);
   }
-  await start(welcome, options, printed);
+  await start(welcome, options, printed, asked);
 }
 
 export async function join(through: string, given: MachineOptions): Promise<void> {
@@ -273,11 +311,15 @@ export async function join(through: string, given: MachineOptions): Promise<void
   if (token === undefined) {
     throw bad('the token is missing: add --token, or set QUORATE_TOKEN. "quorate node add" makes one');
   }
+  const asked = askedBy("join", options);
+  if (await repeat(asked, options)) {
+    return;
+  }
   const request = { through, token, wish: nodeSpecOf(options), machine: await machineFor(options) };
   if (options.printConfig === true) {
     process.stdout.write((await planJoin(request)).text);
   } else {
-    await start(await joinNode({ ...request, systemd: options.systemd }), options, []);
+    await start(await joinNode({ ...request, systemd: options.systemd }), options, [], asked);
   }
 }
 

@@ -11,6 +11,7 @@ import {
   commandGroup,
   jsonOption,
   localCommand,
+  noRestartOption,
   parseHostNames,
   parseSetting,
   positiveInteger,
@@ -248,8 +249,14 @@ function addClusterOperations(cluster: Command): void {
         .argParser((name: string, others: string[]) => [...others, name])
         .default([], ""),
     )
+    .addOption(noRestartOption())
     .addOption(acceptLossOption())
-    .action(async (given: Record<string, string>, options) => {
-      await run("cluster set", { ...options, value: { ...options.value, ...given } });
+    .action(async (given: Record<string, string>, { restart, ...options }) => {
+      // A node of the previous release can continue the job only if it knows all of its input.
+      await run("cluster set", {
+        ...options,
+        ...(!restart && { restart }),
+        value: { ...options.value, ...given },
+      });
     });
 }

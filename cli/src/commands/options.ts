@@ -67,6 +67,12 @@ export const waitOption = (): Option =>
 export const acceptLossOption = (): Option =>
   new Option("--accept-loss", "go on although a restart or a change of the leader empties unlogged tables");
 
+export const noRestartOption = (): Option =>
+  new Option(
+    "--no-restart",
+    "leave the restart of the nodes for later, when you repeat the command without this option",
+  );
+
 export const jsonOption = (): Option =>
   new Option("--json", "print the result as a JSON object, and progress messages to standard error");
 

@@ -31,6 +31,8 @@ export type NodePaths = {
   readonly backupSettings: string;
   /** Exists on the first node, until it leads a cluster that others can join. */
   readonly founding: string;
+  /** What the `node init` or `node join` that made this node has asked for. */
+  readonly request: string;
   /** Exists once the node knows that its cluster goes on without it. */
   readonly removed: string;
   /** How far a major upgrade has come: in place, or with a twin. */
@@ -85,6 +87,7 @@ export function nodePaths(root: string): NodePaths {
     record: join(state, "record.json"),
     backupSettings: join(root, "backup-settings", "settings.json"),
     founding: join(state, "founding.json"),
+    request: join(state, "request.json"),
     removed: join(state, "removed.json"),
     upgrade: join(state, "upgrade.json"),
     twin: join(root, "twin.json"),

@@ -1,36 +1,19 @@
 /** What the API server can't check of a spec. A cluster goes on with the last spec that was accepted. */
 import { isDeepStrictEqual } from "node:util";
 import { messageOf } from "@quorate/common";
-import { backupConfigSchema } from "@quorate/config/backup-config.ts";
-import { bundlesSetting } from "@quorate/config/bundles/list.ts";
 import { settingsSchema } from "@quorate/config/cluster-record.ts";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
-import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
-import { protectedSettings, shardSettings } from "@quorate/config/postgres-settings.ts";
+import { shardSettings } from "@quorate/config/postgres-settings.ts";
 import { isNumbered } from "@quorate/config/topology.ts";
 import { type CohortNode, standbyOf } from "@quorate/consensus";
-import { z } from "zod";
-import { whyNotLogins } from "../logins.ts";
+import { mistakeIn, mistakeText } from "@quorate/control/declared/schema.ts";
 import { backupKey } from "../names.ts";
-import { whyNotRest } from "../rest.ts";
 import { type Roster, recorded, regionOf } from "../roster.ts";
 import type { ClusterSpec } from "../spec.ts";
 import { whyNotLeader } from "./preference.ts";
 
 /** The roster holds it, and all clusters share the operator's time and memory. */
 const maxSpecLength = 65_536;
-
-const { schedule, retention, archive, restoreTest, verify, processes } = backupConfigSchema.shape;
-const sections = z.object({
-  postgres: z.object({ settings: settingsSchema }),
-  gateways: z.object({ settings: poolerSettingsSchema.optional() }),
-  backup: z
-    .object({
-      settings: z.strictObject({ schedule, retention, archive, restoreTest, verify, processes }).optional(),
-      second: z.object({ retention: retention.optional() }).optional(),
-    })
-    .optional(),
-});
 
 export function settingsOf({ postgres, shards }: ClusterSpec): Record<string, string> {
   const given = settingsSchema.parse(postgres.settings);
@@ -194,16 +177,17 @@ export function whyRefused(
   zones: readonly string[],
   before: Roster | undefined,
 ): string | undefined {
-  const [issue] = sections.safeParse(spec).error?.issues ?? [];
-  if (issue !== undefined) {
-    return `${issue.path.join(".")}: ${issue.message}`;
+  const mistake = mistakeIn(spec, {
+    appUser: "app",
+    rolesWithPassword: spec.roles.map(({ name }) => name),
+    hasLdapPassword: spec.logins?.ldapPasswordSecret !== undefined,
+  });
+  if (mistake !== undefined) {
+    return mistakeText(mistake);
   }
-  const unsafe = Object.keys(spec.postgres.settings).find((name) => protectedSettings.has(name));
-  if (unsafe !== undefined) {
-    return `postgres.settings.${unsafe}: the cluster's safety depends on it. Remove it`;
-  }
-  if (bundlesSetting in spec.postgres.settings) {
-    return `postgres.settings.${bundlesSetting}: remove it, and list the extensions in postgres.extensions`;
+  const ofPods = ["host", "port"].find((name) => spec.rest?.settings?.[name] !== undefined);
+  if (ofPods !== undefined) {
+    return `rest.settings.${ofPods}: the operator decides that. Remove it`;
   }
   const nodes = Array.from({ length: spec.nodes }, (_, at) =>
     recorded({
@@ -217,8 +201,6 @@ export function whyRefused(
     whyNotPolicy(spec.policy, cohort) ??
     whyNotRegions(spec, zones, cohort) ??
     whyNotLeader(spec, zones) ??
-    whyNotRest(spec) ??
-    whyNotLogins(spec) ??
     whyNotVariables(spec) ??
     (before && whyNotAfter(spec, before)) ??
     (before?.isOpen ? undefined : whyNotRestore(spec)) ??

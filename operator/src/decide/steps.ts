@@ -3,21 +3,12 @@
  * step that has just failed, so a wrong setting never holds up a repair. So each step must be safe by itself.
  */
 
-import { isDeepStrictEqual } from "node:util";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { maxShards } from "@quorate/config/topology.ts";
-import {
-  backupPrint,
-  hasGrown,
-  runs,
-  type Shard,
-  shardCountOf,
-  withDone,
-  withoutDone,
-  withShard,
-} from "../roster.ts";
+import { policyText } from "@quorate/control/declared/plan.ts";
+import { backupPrint, hasGrown, runs, type Shard, shardCountOf, withDone, withShard } from "../roster.ts";
 import { restoredNumbers, settingsOf, whyNotPolicy } from "./accept.ts";
-import { addingExtensions, removingExtensions } from "./extensions.ts";
+import { declaredSteps } from "./declared.ts";
 import {
   cohortOf,
   type Facts,
@@ -40,10 +31,7 @@ function policyState({ roster }: Facts, { ruleset }: LeaderFacts): "in force" | 
   if (whyNotPolicy(policy, ruleset.cohort) !== undefined) {
     return "impossible";
   }
-  const { name, options = {} } = rulesetFor(policy, ruleset.cohort, ruleset.version);
-  return name === ruleset.name && isDeepStrictEqual({ ...options }, { ...ruleset.options })
-    ? "in force"
-    : "possible";
+  return policyText(rulesetFor(policy, ruleset.cohort, 1)) === policyText(ruleset) ? "in force" : "possible";
 }
 
 /** It has its nodes and its policy. */
@@ -181,113 +169,6 @@ function* shardCount(facts: Facts, shards: readonly Shard[]): Steps {
   }
 }
 
-function* accounts({ roster: { spec, done }, passwords }: Facts): Steps {
-  for (const [name, print] of passwords) {
-    if (done[`role ${name}`] !== print) {
-      yield {
-        reason: "Role",
-        text: `Giving the role ${name} its password`,
-        action: { kind: "role", name },
-        note: (roster) => withDone(roster, `role ${name}`, print),
-      };
-    }
-  }
-  for (const { name, owner, locale } of spec.databases.filter(
-    (each) => done[`database ${each.name}`] === undefined,
-  )) {
-    yield {
-      reason: "Database",
-      text: `Making the database ${name}`,
-      action: { kind: "database", name, owner, ...(locale && { locale }) },
-      note: (roster) => withDone(roster, `database ${name}`, owner),
-    };
-  }
-}
-
-/** After the databases, one of which it serves. */
-function* rest({ roster: { spec, done }, restPrint }: Facts): Steps {
-  const wanted = spec.rest === undefined ? "" : restPrint;
-  if (wanted !== undefined && wanted !== (done["rest"] ?? "")) {
-    yield {
-      reason: "Rest",
-      text: wanted === "" ? "Switching REST off" : "Making the roles of REST, and switching it on",
-      action: { kind: "rest" },
-      note: (roster) => withDone(roster, "rest", wanted),
-    };
-  }
-}
-
-/**
- * Revocations wait for nothing, not even for settings that can't be stored. The settings come next, so that no role
- * opts in to a method that doesn't work.
- */
-function* logins({ roster: { spec, done }, loginsPrint }: Facts): Steps {
-  const methods = new Map(spec.logins?.roles.map(({ name, method }) => [name, method]));
-  for (const key of Object.keys(done).filter((each) => each.startsWith("login "))) {
-    const name = key.slice("login ".length);
-    if (!methods.has(name)) {
-      yield {
-        reason: "Logins",
-        text: `Revoking the company login of ${name}`,
-        action: { kind: "operation", name: "login revoke", input: { name } },
-        // That removes its password, so `roles` must set one again.
-        note: (roster) => withoutDone(roster, key, `role ${name}`),
-      };
-    }
-  }
-  const wanted = spec.logins === undefined ? "" : loginsPrint;
-  if (wanted === undefined) {
-    return;
-  }
-  if (wanted !== (done["logins"] ?? "")) {
-    yield {
-      reason: "Logins",
-      text: wanted === "" ? "Switching company logins off" : "Storing the settings of company logins",
-      action: { kind: "logins" },
-      note: (roster) =>
-        withDone(
-          spec.logins?.ldapPasswordSecret === undefined ? roster : withDone(roster, "ldap password", "given"),
-          "logins",
-          wanted,
-        ),
-    };
-    return;
-  }
-  for (const [name, method] of methods) {
-    const key = `login ${name}`;
-    if (method !== done[key]) {
-      yield {
-        reason: "Logins",
-        text: `Letting ${name} log in by ${method}`,
-        action: { kind: "operation", name: "login allow", input: { name, method } },
-        note: (roster) => withDone(roster, key, method),
-      };
-    }
-  }
-}
-
-function* settings(facts: Facts, shards: readonly Shard[]): Steps {
-  const wanted = settingsOf(facts.roster.spec);
-  const settingNames = Object.keys(wanted).sort();
-  const leaders = shards.flatMap(({ name }) => facts.leaders.get(name) ?? []);
-  const differs = (name: string): boolean =>
-    leaders.some((each) => each.isSettingUnfinished || each.settings[name]?.toString() !== wanted[name]);
-  const changes = [...new Set([...settingNames, ...facts.roster.settingNames])].filter(differs);
-  if (changes.length > 0 || !isDeepStrictEqual(settingNames, facts.roster.settingNames)) {
-    const input = {
-      value: Object.fromEntries(Object.entries(wanted).filter(([name]) => changes.includes(name))),
-      unset: changes.filter((name) => !(name in wanted)),
-    };
-    const told = changes.map((name) => `${name} to ${wanted[name] ?? "its default"}`);
-    yield {
-      reason: "Settings",
-      text: changes.length > 0 ? `Setting ${told.join(", ")}` : "The settings are in force",
-      ...(changes.length > 0 && { action: { kind: "operation", name: "cluster set", input } }),
-      note: (roster) => ({ ...roster, settingNames }),
-    };
-  }
-}
-
 const backupAccess = (print: string): Step => ({
   reason: "BackupAccess",
   text: "Writing the secret that a restore needs. Keep a copy of it outside Kubernetes",
@@ -357,24 +238,20 @@ function* whileAwake(facts: Facts): Steps {
     yield { reason: "Open", text: "Starting the gateways", note: (each) => ({ ...each, isOpen: true }) };
   }
   if (areLed) {
-    yield* accounts(facts);
-    yield* rest(facts);
+    yield* declaredSteps(facts, joined, ["role", "database", "rest"]);
   }
   yield* beforeHomeRestarts(facts);
   // Pods first: a setting may need their new memory, or a library of their new image.
   yield* rolling(facts);
   const areCurrent = [...nodes.values()].every(({ pod }) => pod?.isOutdated !== true);
   if (areLed && areCurrent) {
-    yield* logins(facts);
+    yield* declaredSteps(facts, joined, ["logins", "login"]);
   }
   if (areLed && areCurrent && !facts.hasBackupSecret && roster.done["backup"] === backupPrint(roster)) {
     yield backupAccess(backupPrint(roster));
   }
   if (areLed && areCurrent && joined.every((shard) => isWhole(facts, shard))) {
-    // A setting may name a library of an extension.
-    yield* addingExtensions(facts, joined);
-    yield* settings(facts, joined);
-    yield* removingExtensions(facts, joined);
+    yield* declaredSteps(facts, joined, ["extension", "setting"]);
     yield* afterRolling(facts);
     yield* idleTime(facts);
   }

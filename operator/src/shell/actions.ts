@@ -3,11 +3,11 @@ import { codeOf, messageOf } from "@quorate/common";
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import { replacing } from "@quorate/config/logins-config.ts";
 import { restConfigSchema } from "@quorate/config/rest-config.ts";
+import { recordedLogins, role } from "@quorate/control/declared/schema.ts";
 import type { Call } from "@quorate/control/operations/index.ts";
 import { outcomeIn, resultOf } from "@quorate/control/worker.ts";
 import type { Action } from "../decide/facts.ts";
 import { isPauseNext } from "../decide/release.ts";
-import { recordedLogins } from "../logins.ts";
 import { backupKey, suffixes } from "../names.ts";
 import { kept } from "../objects/common.ts";
 import { restSettings } from "../rest.ts";
@@ -55,11 +55,11 @@ async function applyRest(
   }
   const settings = restSettings(rest);
   const { user, database: served, anonRole } = restConfigSchema.parse(settings);
-  const role = [...rest.roles, ...(anonRole === undefined ? [] : [anonRole])];
+  const roles = [...rest.roles, ...(anonRole === undefined ? [] : [anonRole])];
   await database.perform(
     {
       name: "rest on --roles-only",
-      input: { role, set: [`user=${user}`, `database=${served}`], passwordFile: "-" },
+      input: { role: roles, set: [`user=${user}`, `database=${served}`], passwordFile: "-" },
     },
     { stdin: secrets.password, timeoutMs },
   );
@@ -135,10 +135,6 @@ export async function perform(
   owned: OwnedObjects,
   database: Database,
 ): Promise<unknown> {
-  const exists = async (what: "role" | "database", wanted: string): Promise<boolean> =>
-    (await database.perform({ name: `${what} list`, input: {} }, { timeoutMs })).some(
-      (row) => row["name"] === wanted,
-    );
   switch (action.kind) {
     case "together":
       return Promise.all(action.actions.map((each) => perform(each, look, owned, database)));
@@ -177,28 +173,22 @@ export async function perform(
       return pod && (action.kind === "evict" ? owned.api.evict(pod) : owned.api.delete("Pod", pod));
     }
     case "role": {
-      const name = (await exists("role", action.name)) ? "role password" : "role create";
-      const stdin = look.passwords.get(action.name) ?? "";
+      const input = {
+        role: role.parse(look.facts.roster.spec.roles.find(({ name }) => name === action.name)),
+      };
       return database.perform(
-        { name, input: { name: action.name, passwordFile: "-" } },
-        { stdin, timeoutMs },
+        { name: "apply --role", input },
+        { stdin: look.passwords.get(action.name) ?? "", timeoutMs },
       );
     }
-    case "database":
+    case "database": {
+      const { kind: _, ...input } = action;
+      const present = await database.perform({ name: "database list", input: {} }, { timeoutMs });
       return (
-        (await exists("database", action.name)) ||
-        database.perform(
-          {
-            name: "database create",
-            input: {
-              name: action.name,
-              owner: action.owner,
-              ...(action.locale && { locale: action.locale }),
-            },
-          },
-          { timeoutMs },
-        )
+        present.some(({ name }) => name === input.name) ||
+        database.perform({ name: "database create", input }, { timeoutMs })
       );
+    }
     case "wake":
       return database.wake();
     case "rest":

@@ -2,9 +2,9 @@
 
 import type { V1Deployment, V1Pod } from "@kubernetes/client-node";
 import { whyNoSessions } from "@quorate/consensus";
+import { recordedLogins } from "@quorate/control/declared/schema.ts";
 import type { Facts, NodeFacts } from "../decide/facts.ts";
 import { claimFacts, fullDisk, nodeState, podFacts } from "../decide/sights.ts";
-import { recordedLogins } from "../logins.ts";
 import { suffixes } from "../names.ts";
 import { nodePod } from "../objects/nodes.ts";
 import type { Roster } from "../roster.ts";

@@ -66,19 +66,23 @@ export async function list(cluster: Shard, what: keyof typeof lists) {
   return rows;
 }
 
+/** A node that lacks the locale couldn't open the database, whether it leads or follows. */
+export async function checkLocaleOnNodes(cluster: Shard, locale: string | undefined): Promise<void> {
+  if (locale !== undefined) {
+    checkLocaleName(locale);
+    for (const node of (await listedShards(cluster)).flatMap(({ file }) => file.nodes)) {
+      await manage(grpcAddress(node), "checkLocale", { locale });
+    }
+  }
+}
+
 export async function createDatabase(
   cluster: Shard,
   name: string,
   owner = cluster.file.app.user,
   locale?: string,
 ) {
-  if (locale !== undefined) {
-    checkLocaleName(locale);
-    // A node that lacks it couldn't open the database, whether it leads or follows.
-    for (const node of (await listedShards(cluster)).flatMap(({ file }) => file.nodes)) {
-      await manage(grpcAddress(node), "checkLocale", { locale });
-    }
-  }
+  await checkLocaleOnNodes(cluster, locale);
   const sql = `create database ${quoted(name)} owner ${quoted(owner)} ${locale === undefined ? "" : createDatabaseLocale(locale)}`;
   await (cluster.file.shards === undefined
     ? onLeader(cluster, sql)
@@ -88,13 +92,12 @@ export async function createDatabase(
 }
 
 /** The password never leaves this process: the server gets its verifier. */
-async function setPassword(
+export async function setPassword(
   cluster: Shard,
   how: "create" | "alter",
   name: string,
-  file: string | undefined,
+  password: string = randomBytes(24).toString("base64url"),
 ): Promise<string> {
-  const password = file === undefined ? randomBytes(24).toString("base64url") : readPasswordFile(file);
   if (!isPassword(password)) {
     throw bad(`the password ${passwordRule}`);
   }
@@ -138,7 +141,7 @@ export async function setRole(
   }
   const password =
     secret === undefined
-      ? await setPassword(cluster, how, name, file)
+      ? await setPassword(cluster, how, name, file === undefined ? undefined : readPasswordFile(file))
       : (
           await (
             await import("./rotate-secrets.ts")

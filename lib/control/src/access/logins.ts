@@ -5,7 +5,12 @@ import { readFileSync } from "node:fs";
 import { decodeText, readPasswordFile, readTextFile } from "@quorate/common";
 import { linesOfFile, mayStopGateways, shownLine, whyNotLines } from "@quorate/config/access-lines.ts";
 import { type LoginMethod, sectionOf } from "@quorate/config/login-roles.ts";
-import { type LoginSection, type OpenLogins, whyNotNewSettings } from "@quorate/config/logins-config.ts";
+import {
+  type LoginSection,
+  type LoginsChange,
+  type OpenLogins,
+  whyNotNewSettings,
+} from "@quorate/config/logins-config.ts";
 import { type Deployment, processesOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { everyShard } from "../deployment/shard-set.ts";
@@ -22,6 +27,20 @@ const shown = ({ settings, lines }: OpenLogins) => ({
   hba: lines.hba.map(shownLine),
   ident: lines.ident,
 });
+
+/** Returns what the cluster has then. The gateways in its directory get that, too. */
+export async function storeLogins(
+  home: Deployment,
+  shards: readonly Deployment[],
+  change: LoginsChange,
+): Promise<OpenLogins> {
+  await store(shards, change);
+  const logins = await askLeader(home, "logins", {});
+  for (const { config } of processesOf(home).gateways()) {
+    putLoginsInFile(config, logins);
+  }
+  return logins;
+}
 
 type PutOptions = { readonly bindPassword?: string | undefined; readonly force?: boolean | undefined };
 
@@ -42,11 +61,7 @@ async function putSection(
   if (given !== null && name !== "certificate" && !force) {
     await trySettings(home, shards, name, { settings: { [name]: given }, bindPassword });
   }
-  await store(shards, { settings: { [name]: given }, bindPassword });
-  const logins = await askLeader(home, "logins", {});
-  for (const { config } of processesOf(home).gateways()) {
-    putLoginsInFile(config, logins);
-  }
+  const logins = await storeLogins(home, shards, { settings: { [name]: given }, bindPassword });
   const method = name === "oauth" ? "oauth (or token)" : name;
   say(
     given === null

@@ -10,7 +10,7 @@ import { warn } from "../report.ts";
 const askTimeoutMs = 30_000;
 
 /** Each running Postgres must take the lines. Returns the nodes that were asked. */
-async function checkOnNodes(shard: Shard, lines: AccessLines): Promise<Shard["file"]["nodes"]> {
+export async function checkOnNodes(shard: Shard, lines: AccessLines): Promise<Shard["file"]["nodes"]> {
   const [leader, described] = await Promise.all([leaderNode(shard), describeAll(shard)]);
   const running = described.filter(({ versions }) => versions.postgres !== null).map(({ node }) => node);
   const nodes = shard.file.nodes.filter(({ id }) => id === leader.id || running.includes(id));

@@ -241,12 +241,13 @@ async function install(shards: Shards, verb: "add" | "update", options: SourceOp
     await confirmOnShards(needsRestart ? shards.map(({ shard }) => shard) : [], options);
     if (options.dryRun === true) {
       await dropOnNodes(shards, sha256);
-      return showSteps([
+      const plan = showSteps([
         ...(isNew ? stepsOf(bundle, needsRestart) : [`keep ${name} ${version}`]),
         ...(verb === "update" && isInUse
           ? ["run ALTER EXTENSION … UPDATE in each database that needs it"]
           : []),
       ]);
+      return { ...plan, restarts: needsRestart };
     }
     await rollOutAll(shards, list);
     await (present && dropOnNodes(shards, present.sha256));
@@ -349,7 +350,7 @@ export async function removeExtension(
     const restart = old?.preload.length
       ? ["restart each node, the leader last and after it has handed over"]
       : [];
-    return showSteps([`remove ${name} from the cluster`, ...restart]);
+    return { ...showSteps([`remove ${name} from the cluster`, ...restart]), restarts: restart.length > 0 };
   }
   if (old !== undefined) {
     await remember("the removed bundle", removedSchema.parse(old));

@@ -2,11 +2,12 @@
 
 import { type RepositoryChoice, repositoryChoices } from "@quorate/config/backup-config.ts";
 import { z } from "zod";
+import type { BackupChange } from "../backups/backup-change.ts";
 import { withChoice } from "../backups/chosen-repository.ts";
 import { endingWithDoubts } from "../backups/newest-commits.ts";
 import type { Restart } from "../backups/set-backups.ts";
 import { type Deployment, filesOf, type Shard } from "../deployment/deployment.ts";
-import { isForAllShards } from "../deployment/target.ts";
+import { isForAllShards, type Target } from "../deployment/target.ts";
 import { bad } from "../error-codes.ts";
 import { restoreAllShards, restoreShard } from "../providers/restore.ts";
 import type { ReplayResult } from "../replay/result.ts";
@@ -54,6 +55,31 @@ const ofOne = () => import("../backups/backup.ts");
 const intoDirectory = () => import("../providers/local/restore-shards.ts");
 const plain = () => import("../backups/plain-config.ts");
 const ofAll = () => import("../shards/backup.ts");
+
+export async function changeBackups(
+  cluster: Deployment,
+  target: Target,
+  change: BackupChange,
+  { acceptLoss, ...input }: { readonly acceptLoss?: boolean; readonly dryRun?: boolean },
+) {
+  filesOf(cluster).makeRepository(change.settings);
+  // The change has secrets, so it is no job itself. The nodes do all but this part by themselves.
+  const restart: Restart = async ({ file }, ids) => {
+    const ofShard = { ...target, ...(file.shards !== undefined && { shard: file.cluster }) };
+    const { rows } = await import("./nodes.ts");
+    await performRow(
+      "cluster restart",
+      rows["cluster restart"],
+      ofShard,
+      { ids, acceptLoss: true },
+      reporter(),
+    );
+  };
+  const { confirmOnShards } = await import("../leader/consent.ts");
+  const { setAndAdvise } = await import("../backups/set-backups.ts");
+  const beforeRestarts = (shards: readonly Shard[]) => confirmOnShards(shards, { acceptLoss });
+  return setAndAdvise(cluster, change, { ...input, restart, beforeRestarts });
+}
 
 export const rows = {
   "backup list": row({
@@ -105,9 +131,8 @@ export const rows = {
       standalone('use "quorate fleet backup"', "`fleet backup`"),
       { ...bySpec, refusal: () => bad("on Kubernetes, change spec.backup") },
     ],
-    async run(cluster, { place, second, acceptLoss, ...input }, target) {
+    async run(cluster, { place, second, ...input }, target) {
       const { noChange, readChange, readSecondChange } = await import("../backups/backup-change.ts");
-      const { setAndAdvise } = await import("../backups/set-backups.ts");
       if (second === true && place === undefined) {
         throw bad('--second needs a place, or the word "none"');
       }
@@ -115,22 +140,7 @@ export const rows = {
         place === undefined
           ? noChange
           : (second === true ? readSecondChange : readChange)(place, process.env);
-      filesOf(cluster).makeRepository(change.settings);
-      // The change has secrets, so it is no job itself. The nodes do all but this part by themselves.
-      const restart: Restart = async ({ file }, ids) => {
-        const ofShard = { ...target, ...(file.shards !== undefined && { shard: file.cluster }) };
-        const { rows } = await import("./nodes.ts");
-        await performRow(
-          "cluster restart",
-          rows["cluster restart"],
-          ofShard,
-          { ids, acceptLoss: true },
-          reporter(),
-        );
-      };
-      const { confirmOnShards } = await import("../leader/consent.ts");
-      const beforeRestarts = (shards: readonly Shard[]) => confirmOnShards(shards, { acceptLoss });
-      return planOrDone(input, setAndAdvise(cluster, change, { ...input, restart, beforeRestarts }));
+      return planOrDone(input, changeBackups(cluster, target, change, input));
     },
   }),
   restore: row({

@@ -23,6 +23,7 @@ const families = [
   () => import("./queries.ts"),
   () => import("./extensions.ts"),
   () => import("./leave.ts"),
+  () => import("./declared.ts"),
 ] as const;
 
 type Family = Awaited<ReturnType<(typeof families)[number]>>["rows"];

@@ -22,18 +22,27 @@ export const rows = {
   }),
   "cluster set": row({
     scope: "all",
-    input: { value: optional.settings, unset: texts, acceptLoss: flag, dryRun: flag },
+    input: { value: optional.settings, unset: texts, restart: flag, acceptLoss: flag, dryRun: flag },
     requires: [],
     job: true,
     async run(cluster, { value = {}, unset = [], ...input }, target) {
-      const { changeSettings, needsRestart } = await postgres();
+      const { changeSettings, restartingNames } = await postgres();
       const { isOfGateways, setByWords } = await import("../settings/gateway-words.ts");
       if ([...Object.keys(value), ...unset].some(isOfGateways)) {
         return planOrDone(input, setByWords(cluster, { value, unset }, input, target.shard));
       }
       const { confirmLoss } = await import("../leader/consent.ts");
-      await confirmLoss(cluster, target, input, (_, server) => needsRestart(server, { value, unset }));
-      return planOrDone(input, changeSettings(cluster, { value, unset }, input));
+      const { askLeader } = await import("../deployment/observe.ts");
+      const wanted = { value, unset: unset.map((name) => name.toLowerCase()) };
+      await confirmLoss(
+        cluster,
+        target,
+        input,
+        async (_, server) =>
+          input.restart !== false &&
+          (await restartingNames(server, await askLeader(cluster, "record", {}), wanted)).length > 0,
+      );
+      return planOrDone(input, changeSettings(cluster, wanted, input));
     },
   }),
   "rest on": row({

@@ -98,6 +98,7 @@ async function checkRoles(
   { user, database }: RestConfig,
   roles: string[],
   knowsPassword: boolean,
+  isDatabaseMadeFirst = false,
 ): Promise<void> {
   const names = [user, ...roles];
   names.forEach(quoted);
@@ -119,6 +120,7 @@ async function checkRoles(
     );
   }
   if (
+    !isDatabaseMadeFirst &&
     (await onLeader(cluster, `select 1 from pg_database where datname = ${pg.escapeLiteral(database)}`))
       .length === 0
   ) {
@@ -200,11 +202,29 @@ export async function switchOn(options: Where & RestOptions) {
   const cluster = await findWhole(options);
   const place = await findChangeable(options);
   const settings = settingsOf({ database: cluster.file.app.database, ...place.settings }, options);
+  const secrets = { password: given(options.passwordFile), jwtSecret: given(options.jwtSecretFile) };
+  return (await prepareRest(cluster, place, settings, { role: options.role, ...secrets }))();
+}
+
+type Wishes = {
+  readonly role: readonly string[] | undefined;
+  readonly password?: string | undefined;
+  readonly jwtSecret: string | undefined;
+};
+
+/** Checks the settings and changes nothing. Returns the function that puts them in force. */
+export async function prepareRest(
+  cluster: Shard,
+  place: Place,
+  settings: Settings,
+  wishes: Wishes,
+  isDatabaseMadeFirst = false,
+) {
   const config = restConfigSchema.parse(settings);
-  const password = given(options.passwordFile) ?? place.secrets.password;
+  const password = wishes.password ?? place.secrets.password;
   const secrets = {
     password: password ?? newSecret(),
-    jwtSecret: given(options.jwtSecretFile) ?? place.secrets.jwtSecret ?? newSecret(),
+    jwtSecret: wishes.jwtSecret ?? place.secrets.jwtSecret ?? newSecret(),
   };
   try {
     jwtKeysOf(secrets.jwtSecret);
@@ -215,15 +235,15 @@ export async function switchOn(options: Where & RestOptions) {
   if (!isPassword(secrets.password)) {
     throw bad(`the password ${passwordRule}`);
   }
-  const roles = [options.role ?? [], config.anonRole ?? []].flat();
+  const roles = [...new Set([wishes.role ?? [], config.anonRole ?? []].flat())];
   if (roles.length === 0 && password === undefined) {
     throw bad(
       "specify which roles may send requests: --role NAME for requests with a token, --set anonRole=NAME for those without",
     );
   }
-  await checkRoles(cluster, config, roles, password !== undefined);
+  await checkRoles(cluster, config, roles, password !== undefined, isDatabaseMadeFirst);
   // At first they may be missing: the migrations that make them need the roles.
-  const missing = await missingOf(cluster, config);
+  const missing = isDatabaseMadeFirst ? [] : await missingOf(cluster, config);
   const lack = `database ${config.database} has no ${missing.join(" and no ")}`;
   const isChange =
     place.settings !== null &&
@@ -233,26 +253,28 @@ export async function switchOn(options: Where & RestOptions) {
   if (missing.length > 0 && isChange) {
     throw bad(`the ${lack}: make that first, or correct the name. Nothing was changed`);
   }
-  if (password === undefined) {
-    await place.put(place.settings, secrets); // first, so that an interrupted command can be repeated
-  }
-  await makeRoles(cluster, config.user, secrets.password, roles);
-  const urls = urlsOf(place, config);
-  if (await place.put(settings, secrets)) {
-    await waitFor(urls, revisionOf(config, secrets));
-    say(`REST serves the database ${config.database} at ${[...new Set(urls)].join(", ")}`);
-  } else {
-    say(`The settings are stored. Start or reload the gateway, and it serves REST at ${urls.join(", ")}`);
-  }
-  if (roles.length > 0) {
-    say(
-      `Requests may use what you GRANT to ${roles.join(", ")} or to PUBLIC in the schema ${config.schemas.join(", ")}.`,
-    );
-  }
-  if (missing.length > 0) {
-    say(`The ${lack}. Requests that need it fail until you make it.`);
-  }
-  return { urls, settings: config };
+  return async () => {
+    if (password === undefined) {
+      await place.put(place.settings, secrets); // first, so that an interrupted command can be repeated
+    }
+    await makeRoles(cluster, config.user, secrets.password, roles);
+    const urls = urlsOf(place, config);
+    if (await place.put(settings, secrets)) {
+      await waitFor(urls, revisionOf(config, secrets));
+      say(`REST serves the database ${config.database} at ${[...new Set(urls)].join(", ")}`);
+    } else {
+      say(`The settings are stored. Start or reload the gateway, and it serves REST at ${urls.join(", ")}`);
+    }
+    if (roles.length > 0) {
+      say(
+        `Requests may use what you GRANT to ${roles.join(", ")} or to PUBLIC in the schema ${config.schemas.join(", ")}.`,
+      );
+    }
+    if (missing.length > 0) {
+      say(`The ${lack}. Requests that need it fail until you make it.`);
+    }
+    return { urls, settings: config };
+  };
 }
 
 export async function switchOff(where: Where) {

@@ -28,7 +28,7 @@ export async function change(cluster: Deployment, wanted?: Settings | null) {
   return { settings };
 }
 
-async function exchange(cluster: Deployment, settings?: Settings | null): Promise<Settings | null> {
+export async function exchange(cluster: Deployment, settings?: Settings | null): Promise<Settings | null> {
   const own = processesOf(cluster).gateways();
   const onNodes = cluster.file.nodes.some(({ ports }) => ports.pooler !== undefined);
   if (!onNodes && own.length === 0) {

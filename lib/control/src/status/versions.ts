@@ -70,7 +70,7 @@ export function warningsOf(
     record.previousSettings !== null &&
       !hasJob &&
       unfinished.length === 0 &&
-      'New settings are being rolled out. If "quorate cluster set" was interrupted, run it again.',
+      'New settings are stored, but their rollout has not ended. To finish it, repeat "quorate apply" or "quorate cluster set" without --no-restart.',
     ...record.nodes.map(
       ({ id, leaving }) =>
         leaving === true &&

@@ -1,0 +1,234 @@
+/** Turns a file, and a cluster's state, into the items that the planner compares. It asks no node. */
+import { isDeepStrictEqual } from "node:util";
+import { messageOf } from "@quorate/common";
+import { shownLine } from "@quorate/config/access-lines.ts";
+import { type BackupAccess, repositoryName, sectionOf } from "@quorate/config/cluster-backup.ts";
+import { loginsConfigSchema, type OpenLogins } from "@quorate/config/logins-config.ts";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
+import { jwksUrlOf, jwtKeysOf } from "@quorate/config/rest-config.ts";
+import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";
+import {
+  type BackupChange,
+  noChange,
+  planBackups,
+  readChange,
+  readSecondChange,
+} from "../backups/backup-change.ts";
+import type { DeclaredFile } from "./file.ts";
+import type { ClusterState, ShardState } from "./observe.ts";
+import { extensionItems, type Item, type Kind, listedItems, policyText, settingItems } from "./plan.ts";
+import { type Attributes, defaultAttributes } from "./roles.ts";
+import { mistakeIn, type Path, recordedLogins, restSettings } from "./schema.ts";
+
+/** Values are compared as JSON, which has no undefined fields. */
+const item = (kind: Kind, name: string, value: unknown, secret?: unknown): Item[] =>
+  value === undefined || value === null
+    ? []
+    : [{ kind, name, value: JSON.parse(JSON.stringify(value)), secret }];
+
+const sorted = (names: readonly string[]): string[] => [...new Set(names)].sort();
+
+/** Returns the attributes that don't have their defaults. */
+export function unusualAttributes(role: Partial<Attributes>): Partial<Attributes> {
+  const all: Record<string, unknown> = { ...role, memberOf: sorted(role.memberOf ?? []) };
+  return Object.fromEntries(
+    Object.entries(defaultAttributes).flatMap(([name, usual]) =>
+      isDeepStrictEqual(all[name] ?? usual, usual) ? [] : [[name, all[name]]],
+    ),
+  );
+}
+
+const roleItem = (name: string, role: Partial<Attributes>): Item[] =>
+  item("role", name, { ...defaultAttributes, ...unusualAttributes(role) });
+
+function loginsItems({ settings, bindPassword, lines }: OpenLogins): Item[] {
+  const filled = loginsConfigSchema.safeParse(settings).data ?? settings;
+  const passwords = lines.hba.filter((line) => shownLine(line) !== line);
+  return [
+    ...Object.entries(filled).flatMap(([name, section]) =>
+      item("logins", name, section, name === "ldap" ? bindPassword : undefined),
+    ),
+    ...item(
+      "logins",
+      "hba",
+      lines.hba.length > 0 ? lines.hba.map(shownLine) : null,
+      passwords.join("\n") || undefined,
+    ),
+    ...item("logins", "ident", lines.ident.length > 0 ? lines.ident : null),
+  ];
+}
+
+export type RestValue = { readonly settings: Record<string, unknown>; readonly roles: readonly string[] };
+
+/** The stored form of a URL of keys has a random part. */
+function restItem({ settings, roles }: RestValue, jwtSecret: string | undefined): Item[] {
+  const { passwordFile: _, jwtSecretFile: __, ...own } = settings;
+  const filled = restSettings.parse(own);
+  const all = sorted([roles, filled.anonRole ?? []].flat());
+  return item(
+    "rest",
+    "",
+    { settings: filled, roles: all },
+    jwtSecret && (jwksUrlOf(jwtSecret)?.href ?? jwtSecret),
+  );
+}
+
+function presentRest({ gateways, shards: [home] }: ClusterState): Item[] {
+  const { settings, secrets } = gateways?.rest ?? {};
+  const user = restSettings.shape.user.parse(settings?.["user"]);
+  const roles = home.roles.find(({ name }) => name === user)?.memberOf ?? [];
+  return settings ? restItem({ settings, roles }, secrets?.jwtSecret) : [];
+}
+
+/** The planned settings have all defaults, so the present ones go through the same planning. */
+function backupItem({ backups }: ClusterState, change: BackupChange): Item[] {
+  const { settings, secrets } = planBackups("the cluster", backups, change).access;
+  return item("backup", "", settings, { ...secrets, cipherKey: undefined });
+}
+
+/** Returns the items of each shard. */
+export function presentItems(state: ClusterState): Item[][] {
+  const ofCluster = [
+    ...presentRest(state),
+    ...item("tracing", "", state.gateways?.tracing),
+    ...(state.backups.present === null ? [] : backupItem(state, noChange)),
+  ];
+  return state.shards.map((shard: ShardState) => [
+    ...ofCluster,
+    ...item("policy", "", policyText(shard.ruleset)),
+    ...settingItems(shard.settings, shard.previousSettings),
+    ...extensionItems(shard.settings, shard.major, shard.previousSettings),
+    ...shard.roles.flatMap((role) => [
+      ...roleItem(role.name, role),
+      ...item("password", role.name, role.verifier && "a secret", role.verifier),
+    ]),
+    ...shard.databases.flatMap(({ name, owner, locale }) => item("database", name, { owner, locale })),
+    ...loginsItems(shard.logins),
+    ...shard.loginRoles.flatMap(({ name, method }) => item("login", name, method)),
+  ]);
+}
+
+/** Runs `work`, and blames this part of the file if it fails. */
+function at<T>({ refusal }: DeclaredFile, path: Path, work: () => T): T {
+  try {
+    return work();
+  } catch (error) {
+    throw refusal({ path, message: messageOf(error) });
+  }
+}
+
+/** A repository that stays where it is keeps its keys and its endpoint, unless the file names a secret for it. */
+export function backupChangeOf(
+  file: DeclaredFile,
+  present: BackupAccess | null,
+  prune: boolean,
+): BackupChange {
+  const { url, second, settings } = file.declared.backup ?? {};
+  const repositoryAt = (choice: "first" | "second", place: string | undefined): BackupChange => {
+    const variables = file.secrets.buckets[choice];
+    const before = sectionOf(present?.settings ?? {}, choice);
+    const [bare, query] = place?.split("?") ?? [];
+    if (before && variables === undefined && repositoryName(before) === bare?.replace(/(?<=.)\/$/, "")) {
+      const given = new URLSearchParams(query);
+      const { region, "kms-key": kmsKeyId } = Object.fromEntries(given);
+      const repository = { ...Object(before["repository"]), ...(kmsKeyId && { kmsKeyId }) };
+      if ((region ?? repository.region) === repository.region) {
+        return { settings: choice === "first" ? { repository } : { second: { repository } }, secrets: {} };
+      }
+    }
+    const read = choice === "first" ? readChange : readSecondChange;
+    const path = choice === "first" ? ["backup", "url"] : ["backup", "second", "url"];
+    return place === undefined ? noChange : at(file, path, () => read(place, { ...variables }));
+  };
+  const [first, other] = [repositoryAt("first", url), repositoryAt("second", second?.url)];
+  const retention = second?.retention && { retention: second.retention };
+  const hasSecond = Boolean(present?.settings["second"]);
+  return {
+    settings: {
+      ...settings,
+      ...first.settings,
+      ...(second
+        ? { second: { ...Object(other.settings["second"]), ...retention } }
+        : prune && hasSecond && { second: null }),
+    },
+    secrets: { ...first.secrets, ...other.secrets },
+  };
+}
+
+function accountItems(file: DeclaredFile, { app, shards: [home] }: ClusterState, prune: boolean): Item[] {
+  const { declared, secrets, refusal } = file;
+  const known = new Set([...home.roles, ...declared.roles].map(({ name }) => name));
+  const needRole = (name: string, path: Path): void => {
+    if (!known.has(name)) {
+      throw refusal({ path, message: `there is no role ${name}. Add it to roles` });
+    }
+  };
+  const roles = declared.roles.flatMap((role, index) => {
+    for (const [place, group] of (role.memberOf ?? []).entries()) {
+      needRole(group, ["roles", index, "memberOf", place]);
+    }
+    const found = home.roles.find(({ name }) => name === role.name);
+    const password = secrets.passwords.get(role.name);
+    const { salt, iterations } = readVerifier(found?.verifier ?? "") ?? {};
+    // A role that was locked out isn't let in again unless the file says so.
+    const kept = prune ? { login: found?.login } : found;
+    return [
+      ...roleItem(role.name, { ...kept, ...role }),
+      ...(password ? item("password", role.name, "a secret", scramVerifier(password, salt, iterations)) : []),
+    ];
+  });
+  const plain = (locale: string): string => locale.toLowerCase().replaceAll("-", "");
+  const databases = declared.databases.flatMap((database, index) => {
+    const found = home.databases.find(({ name }) => name === database.name);
+    const { name, owner = found?.owner ?? app.user, locale } = database;
+    needRole(owner, ["databases", index, "owner"]);
+    if (found !== undefined && locale !== undefined && plain(locale) !== plain(found.locale)) {
+      const message = `${name} has the locale ${found.locale}, which can't be changed. Import it into a new database`;
+      throw refusal({ path: ["databases", index, "locale"], message });
+    }
+    return item("database", name, { owner, locale: found?.locale ?? locale });
+  });
+  return [...roles, ...databases];
+}
+
+/** A password for LDAP that the file doesn't name stays as it is. */
+export const loginsOf = ({ declared, secrets }: DeclaredFile, { shards: [home] }: ClusterState): OpenLogins =>
+  recordedLogins(declared.logins, secrets.ldapPassword ?? home.logins.bindPassword);
+
+/** Throws at a mistake in the file. With `prune`, the attributes that a role's entry leaves out get their defaults. */
+export function wantedItems(file: DeclaredFile, state: ClusterState, prune: boolean): Item[] {
+  const { declared, secrets, refusal } = file;
+  const { policy, backup, rest, tracing } = declared;
+  const logins = loginsOf(file, state);
+  const mistake = mistakeIn(declared, {
+    appUser: state.app.user,
+    rolesWithPassword: [...secrets.passwords.keys()],
+    hasLdapPassword: (secrets.ldapPassword ?? logins.bindPassword) !== undefined,
+  });
+  if (mistake !== undefined) {
+    throw refusal(mistake);
+  }
+  if (state.gateways === undefined && (rest ?? tracing) !== undefined) {
+    const message = "this cluster runs no gateway itself, so put that into your gateway's own file";
+    throw refusal({ path: [rest ? "rest" : "tracing"], message });
+  }
+  const { jwtSecret } = secrets;
+  at(file, ["rest"], () => jwtSecret && jwtKeysOf(jwtSecret));
+  const { cohort } = state.shards[0].ruleset;
+  const change = backup && backupChangeOf(file, state.backups.present, prune);
+  return [
+    ...listedItems(declared),
+    ...accountItems(file, state, prune),
+    ...loginsItems(logins),
+    ...(rest
+      ? restItem({ ...rest, settings: { database: state.app.database, ...rest.settings } }, jwtSecret)
+      : []),
+    ...item("tracing", "", tracing),
+    ...item("policy", "", policy && at(file, ["policy"], () => policyText(rulesetFor(policy, cohort, 1)))),
+    ...(change ? at(file, ["backup"], () => backupItem(state, change)) : []),
+  ];
+}
+
+/** Even `--prune` keeps these, because they have data, or because a cluster can't be without them. */
+export const isRemovable = ({ kind }: Item): boolean =>
+  !["role", "password", "database", "policy", "backup"].includes(kind);

@@ -1,0 +1,254 @@
+/** For each planned change: how the cluster checks it in advance, and the operation that makes it. */
+import { messageOf } from "@quorate/common";
+import { loginSections } from "@quorate/config/logins-config.ts";
+import { checkLocaleOnNodes, createDatabase, setPassword } from "../access/accounts.ts";
+import { storeLogins } from "../access/logins.ts";
+import { checkOnNodes } from "../access/spread-logins.ts";
+import { trySettings } from "../access/try-logins.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import { everyShard } from "../deployment/shard-set.ts";
+import type { Target } from "../deployment/target.ts";
+import { bad } from "../error-codes.ts";
+import { cataloguedName } from "../extensions/sources.ts";
+import { changeBackups } from "../operations/backups.ts";
+import { rows as extensionRows } from "../operations/extensions.ts";
+import { rows as loginRows } from "../operations/logins.ts";
+import { rows as nodeRows } from "../operations/nodes.ts";
+import { performRow } from "../operations/row.ts";
+import { rows as settingRows } from "../operations/settings.ts";
+import { reporter, say } from "../report.ts";
+import { placeOf, type Settings } from "../settings/gateway-settings.ts";
+import { prepareRest, switchOff } from "../settings/rest.ts";
+import { change as changeTracing } from "../settings/tracing.ts";
+import type { DeclaredFile } from "./file.ts";
+import { backupChangeOf, loginsOf, type RestValue } from "./items.ts";
+import type { ClusterState } from "./observe.ts";
+import { type Change, type Difference, extensionCall, type Kind, loginCall, settingsCall } from "./plan.ts";
+import { type Attributes, type FoundDatabase, putOwner, putRoles } from "./roles.ts";
+import type { Path } from "./schema.ts";
+
+export type ApplyOptions = {
+  readonly dryRun?: boolean;
+  readonly prune?: boolean;
+  /** False: no node restarts. */
+  readonly restart?: boolean;
+  readonly acceptLoss?: boolean;
+};
+
+export type Scene = {
+  readonly home: Deployment;
+  readonly target: Target;
+  readonly file: DeclaredFile;
+  readonly state: ClusterState;
+  readonly options: ApplyOptions;
+};
+
+export type Step = {
+  readonly changes: readonly Change[];
+  /** It changes nothing, and throws if the step would be refused. It returns the changes that need a restart. */
+  readonly check?: () => Promise<readonly Change[] | undefined>;
+  readonly run: () => Promise<unknown>;
+};
+
+const rows = { ...extensionRows, ...loginRows, ...nodeRows, ...settingRows };
+type RowCall = { readonly name: keyof typeof rows; readonly input: object };
+
+const perform = ({ target }: Scene, { name, input }: RowCall, more: object = {}) =>
+  performRow(name, rows[name], target, { ...input, ...more }, reporter()) as Promise<Record<string, unknown>>;
+
+/** A restart that waits needs no consent yet. */
+const consentOf = ({ options }: Scene) => ({
+  acceptLoss: options.acceptLoss === true || options.restart === false,
+});
+
+/** Returns where the file has the change. For a removal, that is the section that lacks it. */
+export function pathOf({ declared }: DeclaredFile, { kind, name }: Change): Path {
+  const indexIn = (list: readonly { name: string }[] = []) => list.findIndex((each) => each.name === name);
+  const paths: Partial<Record<Kind, Path>> = {
+    role: ["roles", indexIn(declared.roles)],
+    password: ["roles", indexIn(declared.roles)],
+    database: ["databases", indexIn(declared.databases)],
+    logins: ["logins", name],
+    login: ["logins", "roles", indexIn(declared.logins?.roles)],
+    extension: ["postgres", "extensions", declared.postgres.extensions?.indexOf(name) ?? -1],
+    setting: ["postgres", "settings", name],
+  };
+  return paths[kind] ?? [kind];
+}
+
+function roles({ home, state }: Scene, changes: readonly Change[]): Step {
+  const wanted = changes.map(({ name, to }) => ({ name, ...(to as Attributes) }));
+  const groups = new Map([...state.shards[0].roles, ...wanted].map(({ name, memberOf }) => [name, memberOf]));
+  return {
+    changes,
+    async check() {
+      for (const { name, memberOf } of wanted) {
+        const reached = new Set(memberOf);
+        for (const group of reached) {
+          groups.get(group)?.forEach((each) => void reached.add(each));
+        }
+        if (reached.has(name)) {
+          throw bad(`${name} would be a member of itself`);
+        }
+      }
+      return undefined;
+    },
+    run: () =>
+      putRoles(home, wanted).then(() => say(`set up the roles ${wanted.map(({ name }) => name).join(", ")}`)),
+  };
+}
+
+function settings(scene: Scene, changes: readonly Change[]): Step {
+  const call = settingsCall(changes);
+  const how = { ...consentOf(scene), ...(scene.options.restart === false && { restart: false }) };
+  return {
+    changes,
+    async check() {
+      const planned = (await perform(scene, call, { ...how, dryRun: true }))["changes"] as Difference[];
+      return changes.filter(({ name }) =>
+        planned.some((each) => each.restarts && each.what === `setting ${name}`),
+      );
+    },
+    run: () => perform(scene, call, how),
+  };
+}
+
+/** All sections are stored at once. One that isn't among the changes stays as it is. */
+function logins({ home, file, state }: Scene, changes: readonly Change[]): Step {
+  const wanted = loginsOf(file, state);
+  const isChanged = (name: string): boolean => changes.some((each) => each.name === name);
+  const linesOf = (name: "hba" | "ident") => (isChanged(name) ? wanted : state.shards[0].logins).lines[name];
+  const lines = { hba: linesOf("hba"), ident: linesOf("ident") };
+  const sections = loginSections.filter(isChanged);
+  const { bindPassword } = wanted;
+  return {
+    changes,
+    async check() {
+      const shards = await everyShard(home);
+      await Promise.all(shards.map((shard) => checkOnNodes(shard, lines)));
+      for (const name of sections) {
+        const section = wanted.settings[name];
+        if (section !== undefined && name !== "certificate" && file.declared.logins?.skipTrial !== true) {
+          await trySettings(home, shards, name, { settings: { [name]: section }, bindPassword }).catch(
+            (error) => {
+              throw bad(messageOf(error).replace("add --force", "set logins.skipTrial to true"));
+            },
+          );
+        }
+      }
+      return undefined;
+    },
+    async run() {
+      const settings = Object.fromEntries(sections.map((name) => [name, wanted.settings[name] ?? null]));
+      await storeLogins(home, await everyShard(home), { settings, bindPassword, lines });
+      say("the cluster has stored the settings of logins");
+    },
+  };
+}
+
+function rest({ home, target, file, state }: Scene, { to }: Change): Omit<Step, "changes"> {
+  if (to === undefined) {
+    return { run: () => switchOff(target) };
+  }
+  const { settings, roles } = to as RestValue;
+  const given = { role: roles, jwtSecret: file.secrets.jwtSecret };
+  const own = { database: settings["database"], ...file.declared.rest?.settings };
+  const prepare = async (isMadeFirst: boolean) =>
+    prepareRest(home, await placeOf(home), own, given, isMadeFirst);
+  const isServed = ({ name }: { name: string }): boolean => name === settings["database"];
+  return {
+    check: () =>
+      prepare(file.declared.databases.some(isServed) && !state.shards[0].databases.some(isServed)).then(
+        () => undefined,
+      ),
+    async run() {
+      await (await prepare(false))();
+      await putRoles(home, [{ name: String(settings["user"]), memberOf: [...roles] }]);
+    },
+  };
+}
+
+function single(scene: Scene, change: Change): Omit<Step, "changes"> {
+  const { home, target, file, state, options } = scene;
+  const { name, from, to } = change;
+  const restarting = (plan: object | undefined) => (Object(plan).restarts === true ? [change] : []);
+  switch (change.kind) {
+    case "password":
+      return {
+        run: () =>
+          setPassword(home, "alter", name, file.secrets.passwords.get(name)).then(() =>
+            say(`the role ${name} has a new password`),
+          ),
+      };
+    case "database": {
+      const { owner, locale } = to as FoundDatabase;
+      const asked = file.declared.databases.find((each) => each.name === name)?.locale && locale;
+      return from === undefined
+        ? {
+            check: () => checkLocaleOnNodes(home, asked).then(() => undefined),
+            run: () => createDatabase(home, name, owner, asked),
+          }
+        : { run: () => putOwner(home, name, owner).then(() => say(`${owner} owns the database ${name}`)) };
+    }
+    case "rest":
+      return rest(scene, change);
+    case "login":
+      return {
+        async check() {
+          const role = file.declared.roles.find((each) => each.name === name);
+          const found = { ...state.shards[0].roles.find((each) => each.name === name), ...role };
+          if (to !== undefined && (found.superuser || found.replication)) {
+            throw bad(`${name} has superuser or replication, so it must keep a password`);
+          }
+          return undefined;
+        },
+        run: () => perform(scene, loginCall(change)),
+      };
+    case "tracing":
+      return { run: () => changeTracing(home, (to as Settings | undefined) ?? null) };
+    case "policy": {
+      const call = {
+        name: "policy set",
+        input: { policy: file.declared.policy, acceptLoss: options.acceptLoss },
+      } as const;
+      return {
+        async check() {
+          const { kind, reason } = Object((await perform(scene, call, { dryRun: true }))["end"]);
+          return kind === "refused" ? Promise.reject(bad(reason)) : undefined;
+        },
+        run: () => perform(scene, call),
+      };
+    }
+    case "backup": {
+      const wanted = backupChangeOf(file, state.backups.present, options.prune === true);
+      const set = (dryRun: boolean) => changeBackups(home, target, wanted, { ...consentOf(scene), dryRun });
+      return {
+        check: () => set(true).then(() => (from === undefined ? [change] : [])),
+        run: () => set(false),
+      };
+    }
+    default: {
+      const run = (dryRun: boolean) => perform(scene, extensionCall(change), { ...consentOf(scene), dryRun });
+      return {
+        async check() {
+          if (to !== undefined && cataloguedName(name) === undefined) {
+            throw bad(`${name} isn't in the catalogue. Add it with "quorate extension add PATH" first`);
+          }
+          return restarting(await run(true));
+        },
+        run: () => run(false),
+      };
+    }
+  }
+}
+
+const together: Partial<Record<Kind, typeof roles>> = { role: roles, logins, setting: settings };
+
+export function stepsFor(scene: Scene, changes: readonly Change[]): Step[] {
+  const groups = Map.groupBy(changes, (change) => (together[change.kind] ? change.kind : change));
+  return [...groups].map(([key, same]) =>
+    typeof key === "string"
+      ? (together[key] as typeof roles)(scene, same)
+      : { changes: same, ...single(scene, key) },
+  );
+}

@@ -1,0 +1,149 @@
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import path from "node:path";
+import { rulesetFor } from "@quorate/config/policy-text.ts";
+import { nodeId } from "@quorate/consensus";
+import { scramVerifier } from "@quorate/wire/scram.ts";
+import t from "tap";
+import { planBackups, readChange } from "../src/backups/backup-change.ts";
+import { declarationOf, yamlOf } from "../src/declared/export.ts";
+import { readDeclaredFile } from "../src/declared/file.ts";
+import { isRemovable, presentItems, wantedItems } from "../src/declared/items.ts";
+import type { ClusterState, ShardState } from "../src/declared/observe.ts";
+import { differencesOf, lineOf, planChanges } from "../src/declared/plan.ts";
+import { defaultAttributes } from "../src/declared/roles.ts";
+import { settingLines } from "../src/settings/settings.ts";
+
+const dir = mkdtempSync(path.join(tmpdir(), "quorate-"));
+t.teardown(() => rmSync(dir, { recursive: true }));
+writeFileSync(path.join(dir, "shop.password"), "\uFEFFsesame\r\n");
+
+const cohort = ["a", "b", "c"].map((zone, at) => ({ id: nodeId(`n${at + 1}`), zone, region: "local" }));
+const keys = { AWS_ACCESS_KEY_ID: "id", AWS_SECRET_ACCESS_KEY: "sesame" };
+const bucket = readChange("s3://b/p?region=eu-west-1", { ...keys, AWS_ENDPOINT_URL: "https://s3.example.test" });
+const noBackups = { revision: null, present: null, former: [], firstKey: "sesame" };
+
+const home: ShardState = {
+  major: 17,
+  ruleset: rulesetFor("any-n:n=2", cohort, 1),
+  settings: { work_mem: "8MB", log_file_mode: "0640", "quorate_extensions.bundles": `pgvector:17:${"0".repeat(64)}` },
+  previousSettings: null,
+  roles: [
+    { ...defaultAttributes, name: "app", verifier: scramVerifier("other") },
+    { ...defaultAttributes, name: "authenticator", verifier: null, inherit: false, memberOf: ["Read Ers"] },
+    { ...defaultAttributes, name: "Read Ers", verifier: null, login: false },
+    { ...defaultAttributes, name: "shop", verifier: scramVerifier("sesame"), createdb: true, memberOf: ["Read Ers"] },
+    { ...defaultAttributes, name: "ada", verifier: null },
+  ],
+  databases: [
+    { name: "postgres", owner: "postgres", locale: "C.UTF-8" },
+    { name: "shop", owner: "shop", locale: "icu:de-DE" },
+  ],
+  logins: {
+    settings: { ldap: { urls: ["ldaps://ldap.example.test"], searchBase: "dc=a", bindDn: "cn=a" } },
+    bindPassword: "sesame",
+    lines: { hba: ["host all ada 10.0.0.0/8 reject"], ident: [] },
+  },
+  loginRoles: [{ name: "ada", method: "ldap" }],
+};
+
+const state: ClusterState = {
+  app: { user: "app", database: "app" },
+  shards: [home],
+  backups: {
+    ...noBackups,
+    present: planBackups("main", noBackups, { ...bucket, settings: { ...bucket.settings, retention: { days: 30 } } }).access,
+  },
+  gateways: {
+    rest: { settings: { database: "shop", maxRows: 5, passwordFile: "rest.password" }, secrets: { jwtSecret: "sesame".repeat(6) } },
+    tracing: { endpoint: "http://collector.example.test:4318", ratio: 0.5, perSecond: 100 },
+  },
+};
+
+function planned(text: string, { prune = false, env = {}, cluster = state } = {}): string[] {
+  const file = path.join(dir, "cluster.yaml");
+  writeFileSync(file, text);
+  const wanted = wantedItems(readDeclaredFile(file, env), cluster, prune);
+  return planChanges(wanted, presentItems(cluster), (item) => prune && isRemovable(item))
+    .flatMap((change) => differencesOf(change))
+    .map(lineOf);
+}
+
+t.test("an exported file has no secret, and changes nothing", async (t) => {
+  const text = yamlOf(declarationOf(state));
+  t.notMatch(text, /sesame|SCRAM/);
+  t.same(planned(text), []);
+  t.same(planned(text, { prune: true, env: { ...keys, AWS_ACCESS_KEY_ID: "unrelated" } }), []);
+  t.same(planned(`\uFEFF${text.replaceAll("\n", "\r\n")}`), [], "as Windows saves it");
+  t.same(planned(text.replace("days: 30", "days: 31")), ["backup retention.days: 30 -> 31"], "control");
+});
+
+t.test("what the file leaves out stays, and even --prune keeps roles, databases and backups", async (t) => {
+  const text = "roles:\n  - name: shop\npostgres:\n  settings:\n    # work_mem: 8MB\n";
+  t.same(planned(text), []);
+  t.match(planned(text, { prune: true }), [
+    "login ada: ldap -> (none)",
+    "role shop createdb: true -> false",
+    'role shop memberOf: ["Read Ers"] -> []',
+    /^rest: .* -> \(none\)$/,
+    /^logins ldap: .* -> \(none\)$/,
+    /^logins hba: /,
+    /^tracing: /,
+    "setting work_mem: 8MB -> (default)",
+    "setting log_file_mode: 0640 -> (default)",
+    "extension pgvector: true -> (none)",
+  ]);
+});
+
+t.test("values are compared as PostgreSQL has them, and secrets are never shown", async (t) => {
+  t.same(planned("postgres: { settings: { Work_Mem: 8MB, log_file_mode: 0640 }, extensions: [vector] }"), []);
+  t.same(planned("roles: [{ name: shop, passwordFile: shop.password }]"), []);
+  t.same(planned("roles: [{ name: shop, passwordEnv: P }]", { env: { P: "another" } }), [
+    "password shop: the old secret -> a new secret",
+  ]);
+  const env = { ...keys, AWS_SECRET_ACCESS_KEY: "another", AWS_ENDPOINT_URL: "https://s3.example.test" };
+  t.same(planned(`backup: { url: "s3://b/p?region=eu-west-1", secretEnv: [${Object.keys(env)}] }`, { env }), [
+    "backup: the old secret -> a new secret",
+  ]);
+});
+
+t.test("an interrupted apply is finished", async (t) => {
+  const text = "postgres: { settings: { work_mem: 8MB } }";
+  const behind: ClusterState = { ...state, shards: [home, { ...home, settings: {} }] };
+  t.same(planned(text, { cluster: behind }), ["setting work_mem: (default) -> 8MB"]);
+  const open: ClusterState = { ...state, shards: [{ ...home, previousSettings: { ...home.settings, work_mem: "1MB" } }] };
+  t.same(planned(text, { cluster: open }), ["setting work_mem: 8MB is stored, but not yet in force"]);
+});
+
+t.test("a mistake names its line, and never a secret", async (t) => {
+  for (const [text, expected] of [
+    ["roles:\n  - name: a\n    password: sesame", /:3: roles.password: the file must not hold a secret/],
+    ["roles:\n  - name: a\n    passwordEnv: sesame", /:3: .*is empty or not set/],
+    ["roles:\n  - name: a\n    passwordFile: sesame", /:3: .*ENOENT/],
+    ["roles:\n  - name: a\n    password: *sesame", /:3: .*needs quotes/],
+    ["roles:\n  - name: a\n    password: sesame: x", /:3: this is not valid YAML/],
+    ["backup:\n  url: s3://id:sesame@b/p", /:2: backup.url: write s3:/],
+    ["logins:\n  hba: host all a all ldap ldapbindpasswd=sesame", /:2: .*hbaFile/],
+    ["roles:\n  - name: a\n  - name: a", /:3: roles: a is listed twice/],
+    ["roles:\n  - name: a\n    memberOf:\n      - shop\n      - b", /:5: .*there is no role b/],
+    ["roles:\n  - name: postgres", /:2: .*uses the name postgres itself/],
+    ["\ndatabases:\n  - name: shop\n    locale: C", /:4: .*can't be changed/],
+    ["postgres:\n  settings:\n    jit: off\n    fsync: off", /:4: postgres.settings.fsync: the cluster's safety/],
+    ["postgres:\n  settings:\n    jit: off\n    JIT: on", /:4: .*duplicate key/],
+    ["postgres:\n  setings: {}", /:2: postgres.setings: there is no such field/],
+    ["backup:\n  settings:\n    schedule:\n      full: often", /:4: .*cron expression/],
+    ["\npolicy: any-n:n=5", /:2: policy: /],
+    ["# nothing", /:1: the file has no sections/],
+  ] as const) {
+    const { message } = t.throws(() => planned(text), expected, text) as unknown as Error;
+    t.notMatch(message, /sesame/);
+  }
+});
+
+t.test("cluster settings prints each value once", async (t) => {
+  const stored = (name: string, value: string, running?: string) => ({ name, value, source: "cluster set", running });
+  const node = [stored("work_mem", "8MB"), stored("shared_buffers", "1GB", "64MB")];
+  const text = settingLines({ work_mem: "8MB", shared_buffers: "1GB" }, { n1: node, n2: node }).join("\n");
+  t.same(text.match(/work_mem.*|shared_buffers/g), ["work_mem = 8MB", "shared_buffers"]);
+  t.match(text, "1GB (64MB until a restart)");
+});
