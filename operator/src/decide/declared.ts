@@ -45,7 +45,7 @@ function presentItems({ spec, done, settingNames }: Roster, leader: LeaderFacts)
     const isThere = added.includes(key);
     return kind === "extension"
       ? { kind, name, value: isThere || undefined, isUnfinished: !isThere }
-      : { kind, name, value: print || undefined };
+      : { kind, name, value: name === "" ? print || undefined : print };
   });
   const own = [...settingNames, ...Object.keys(settingsOf(spec))];
   const stored = settingItems(settings, Object.fromEntries(own.map((name) => [name, ""])))

@@ -250,6 +250,32 @@ spec:
                         x-kubernetes-validations:
                           - rule: "!self.matches('^(app$|postgres$|quorate_|pg_)')"
                             message: the cluster uses this name itself
+                      login:
+                        description: "False: the role is a group, or is locked out. Default: true."
+                        type: boolean
+                      superuser:
+                        type: boolean
+                      createdb:
+                        type: boolean
+                      createrole:
+                        type: boolean
+                      replication:
+                        type: boolean
+                      bypassrls:
+                        type: boolean
+                      inherit:
+                        type: boolean
+                      connectionLimit:
+                        type: integer
+                        minimum: -1
+                        maximum: 1000000
+                      memberOf:
+                        description: All roles of which it is a member. Others are revoked.
+                        type: array
+                        items:
+                          type: string
+                          minLength: 1
+                          maxLength: 63
                       passwordSecret:
                         description: "With the key password. Default: a random password."
                         type: string
@@ -404,11 +430,6 @@ spec:
                       description: urls, and userDn or searchBase …, as in docs/security.md.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
-                    ldapPasswordSecret:
-                      description: With the key password, for ldap.bindDn.
-                      type: string
-                      maxLength: 253
-                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
                     oauth:
                       description: issuer, audience …
                       type: object
@@ -456,6 +477,11 @@ spec:
                       description: Lines for pg_ident.conf.
                       type: string
                       maxLength: 65536
+                    ldapPasswordSecret:
+                      description: With the key password, for ldap.bindDn.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
                 tls:
                   default: {}
                   type: object
