@@ -28,6 +28,13 @@ const home: ShardState = {
   ruleset: rulesetFor("any-n:n=2", cohort, 1),
   settings: { work_mem: "8MB", log_file_mode: "0640", "quorate_extensions.bundles": `pgvector:17:${"0".repeat(64)}` },
   previousSettings: null,
+  loginRoles: [{ name: "ada", method: "ldap" }],
+};
+
+const state: ClusterState = {
+  app: { user: "app", database: "app" },
+  shards: [home],
+  isSharded: false,
   roles: [
     { ...defaultAttributes, name: "app", verifier: scramVerifier("other") },
     { ...defaultAttributes, name: "authenticator", verifier: null, inherit: false, memberOf: ["Read Ers"] },
@@ -44,12 +51,6 @@ const home: ShardState = {
     bindPassword: "sesame",
     lines: { hba: ["host all ada 10.0.0.0/8 reject"], ident: [] },
   },
-  loginRoles: [{ name: "ada", method: "ldap" }],
-};
-
-const state: ClusterState = {
-  app: { user: "app", database: "app" },
-  shards: [home],
   backups: {
     ...noBackups,
     present: planBackups("main", noBackups, { ...bucket, settings: { ...bucket.settings, retention: { days: 30 } } }).access,
@@ -64,7 +65,7 @@ function planned(text: string, { prune = false, env = {}, cluster = state } = {}
   const file = path.join(dir, "cluster.yaml");
   writeFileSync(file, text);
   const wanted = wantedItems(readDeclaredFile(file, env), cluster, prune);
-  return planChanges(wanted, presentItems(cluster), (item) => prune && isRemovable(item))
+  return planChanges(wanted, presentItems(cluster), (item) => prune && isRemovable(item, cluster))
     .flatMap((change) => differencesOf(change))
     .map(lineOf);
 }
@@ -93,6 +94,11 @@ t.test("what the file leaves out stays, and even --prune keeps roles, databases 
     "setting log_file_mode: 0640 -> (default)",
     "extension pgvector: true -> (none)",
   ]);
+  for (const isSharded of [true, false]) {
+    const cluster: ClusterState = { ...state, isSharded, shards: [{ ...home, settings: { max_prepared_transactions: 200 } }] };
+    const isReset = planned(text, { prune: true, cluster }).join().includes("max_prepared_transactions");
+    t.equal(isReset, !isSharded, "shards need prepared transactions");
+  }
 });
 
 t.test("values are compared as PostgreSQL has them, and secrets are never shown", async (t) => {

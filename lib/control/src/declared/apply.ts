@@ -62,7 +62,7 @@ export async function applyFile(
   const scene = { home, target, file, state, options };
   const present = presentItems(state);
   const plan = (prune: boolean): Change[] =>
-    planChanges(wantedItems(file, state, prune), present, (item) => prune && isRemovable(item));
+    planChanges(wantedItems(file, state, prune), present, (item) => prune && isRemovable(item, state));
   const planned = plan(options.prune === true);
   const restarting = new Set<Change>();
   for (const step of stepsFor(scene, planned)) {

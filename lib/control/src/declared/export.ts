@@ -43,7 +43,7 @@ export function declarationOf(state: ClusterState): FileInput {
   const all = (kind: Kind) => items.filter((each) => each.kind === kind && each.value !== undefined);
   const only = <T>(kind: Kind) => all(kind)[0]?.value as T | undefined;
   const [rest, backup] = [only<RestValue>("rest"), only<BackupSection>("backup")];
-  const { settings, lines } = home.logins;
+  const { settings, lines } = state.logins;
   const hasPassword = lines.hba.some((line) => shownLine(line) !== line);
   if (hasPassword) {
     warn(
@@ -53,18 +53,19 @@ export function declarationOf(state: ClusterState): FileInput {
   const text = (each: readonly string[]) => (each.length === 0 ? undefined : `${each.join("\n")}\n`);
   const isOwn = (name: string): boolean =>
     ownRoles.test(name) || name === state.app.user || name === rest?.settings["user"];
-  const usualLocale = home.databases.find(({ name }) => name === "postgres")?.locale;
+  const hasOnePolicy = state.shards.every(({ ruleset }) => policyText(ruleset) === policyText(home.ruleset));
+  const usualLocale = state.databases.find(({ name }) => name === "postgres")?.locale;
   return {
-    policy: findPolicy(home.ruleset.name) && policyText(home.ruleset),
+    policy: hasOnePolicy ? findPolicy(home.ruleset.name) && policyText(home.ruleset) : undefined,
     postgres: short({
       settings: short(Object.fromEntries(all("setting").map(({ name }) => [name, home.settings[name]]))),
       extensions: all("extension").map(({ name }) => name),
     }),
     backup: backup && backupOf(backup),
-    roles: home.roles
+    roles: state.roles
       .filter(({ name }) => !isOwn(name))
       .map((role) => ({ name: role.name, ...unusualAttributes(role) })),
-    databases: home.databases
+    databases: state.databases
       .filter(({ name }) => name !== "postgres")
       .map(({ name, owner, locale }) => ({
         name,

@@ -5,6 +5,7 @@ import { shownLine } from "@quorate/config/access-lines.ts";
 import { type BackupAccess, repositoryName, sectionOf } from "@quorate/config/cluster-backup.ts";
 import { loginsConfigSchema, type OpenLogins } from "@quorate/config/logins-config.ts";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
+import { shardSettings } from "@quorate/config/postgres-settings.ts";
 import { jwksUrlOf, jwtKeysOf } from "@quorate/config/rest-config.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";
 import {
@@ -15,7 +16,7 @@ import {
   readSecondChange,
 } from "../backups/backup-change.ts";
 import type { DeclaredFile } from "./file.ts";
-import type { ClusterState, ShardState } from "./observe.ts";
+import type { ClusterState } from "./observe.ts";
 import { extensionItems, type Item, type Kind, listedItems, policyText, settingItems } from "./plan.ts";
 import { type Attributes, defaultAttributes } from "./roles.ts";
 import { mistakeIn, type Path, recordedLogins, restSettings } from "./schema.ts";
@@ -73,10 +74,10 @@ function restItem({ settings, roles }: RestValue, jwtSecret: string | undefined)
   );
 }
 
-function presentRest({ gateways, shards: [home] }: ClusterState): Item[] {
+function presentRest({ gateways, roles: all }: ClusterState): Item[] {
   const { settings, secrets } = gateways?.rest ?? {};
   const user = restSettings.shape.user.parse(settings?.["user"]);
-  const roles = home.roles.find(({ name }) => name === user)?.memberOf ?? [];
+  const roles = all.find(({ name }) => name === user)?.memberOf ?? [];
   return settings ? restItem({ settings, roles }, secrets?.jwtSecret) : [];
 }
 
@@ -89,21 +90,21 @@ function backupItem({ backups }: ClusterState, change: BackupChange): Item[] {
 /** Returns the items of each shard. */
 export function presentItems(state: ClusterState): Item[][] {
   const ofCluster = [
+    ...state.roles.flatMap((role) => [
+      ...roleItem(role.name, role),
+      ...item("password", role.name, role.verifier && "a secret", role.verifier),
+    ]),
+    ...state.databases.flatMap(({ name, owner, locale }) => item("database", name, { owner, locale })),
+    ...loginsItems(state.logins),
     ...presentRest(state),
     ...item("tracing", "", state.gateways?.tracing),
     ...(state.backups.present === null ? [] : backupItem(state, noChange)),
   ];
-  return state.shards.map((shard: ShardState) => [
+  return state.shards.map((shard) => [
     ...ofCluster,
     ...item("policy", "", policyText(shard.ruleset)),
     ...settingItems(shard.settings, shard.previousSettings),
     ...extensionItems(shard.settings, shard.major, shard.previousSettings),
-    ...shard.roles.flatMap((role) => [
-      ...roleItem(role.name, role),
-      ...item("password", role.name, role.verifier && "a secret", role.verifier),
-    ]),
-    ...shard.databases.flatMap(({ name, owner, locale }) => item("database", name, { owner, locale })),
-    ...loginsItems(shard.logins),
     ...shard.loginRoles.flatMap(({ name, method }) => item("login", name, method)),
   ]);
 }
@@ -155,9 +156,9 @@ export function backupChangeOf(
   };
 }
 
-function accountItems(file: DeclaredFile, { app, shards: [home] }: ClusterState, prune: boolean): Item[] {
+function accountItems(file: DeclaredFile, state: ClusterState, prune: boolean): Item[] {
   const { declared, secrets, refusal } = file;
-  const known = new Set([...home.roles, ...declared.roles].map(({ name }) => name));
+  const known = new Set([...state.roles, ...declared.roles].map(({ name }) => name));
   const needRole = (name: string, path: Path): void => {
     if (!known.has(name)) {
       throw refusal({ path, message: `there is no role ${name}. Add it to roles` });
@@ -167,7 +168,7 @@ function accountItems(file: DeclaredFile, { app, shards: [home] }: ClusterState,
     for (const [place, group] of (role.memberOf ?? []).entries()) {
       needRole(group, ["roles", index, "memberOf", place]);
     }
-    const found = home.roles.find(({ name }) => name === role.name);
+    const found = state.roles.find(({ name }) => name === role.name);
     const password = secrets.passwords.get(role.name);
     const { salt, iterations } = readVerifier(found?.verifier ?? "") ?? {};
     // A role that was locked out isn't let in again unless the file says so.
@@ -179,8 +180,8 @@ function accountItems(file: DeclaredFile, { app, shards: [home] }: ClusterState,
   });
   const plain = (locale: string): string => locale.toLowerCase().replaceAll("-", "");
   const databases = declared.databases.flatMap((database, index) => {
-    const found = home.databases.find(({ name }) => name === database.name);
-    const { name, owner = found?.owner ?? app.user, locale } = database;
+    const found = state.databases.find(({ name }) => name === database.name);
+    const { name, owner = found?.owner ?? state.app.user, locale } = database;
     needRole(owner, ["databases", index, "owner"]);
     if (found !== undefined && locale !== undefined && plain(locale) !== plain(found.locale)) {
       const message = `${name} has the locale ${found.locale}, which can't be changed. Import it into a new database`;
@@ -192,8 +193,8 @@ function accountItems(file: DeclaredFile, { app, shards: [home] }: ClusterState,
 }
 
 /** A password for LDAP that the file doesn't name stays as it is. */
-export const loginsOf = ({ declared, secrets }: DeclaredFile, { shards: [home] }: ClusterState): OpenLogins =>
-  recordedLogins(declared.logins, secrets.ldapPassword ?? home.logins.bindPassword);
+export const loginsOf = ({ declared, secrets }: DeclaredFile, state: ClusterState): OpenLogins =>
+  recordedLogins(declared.logins, secrets.ldapPassword ?? state.logins.bindPassword);
 
 /** Throws at a mistake in the file. With `prune`, the attributes that a role's entry leaves out get their defaults. */
 export function wantedItems(file: DeclaredFile, state: ClusterState, prune: boolean): Item[] {
@@ -229,6 +230,7 @@ export function wantedItems(file: DeclaredFile, state: ClusterState, prune: bool
   ];
 }
 
-/** Even `--prune` keeps these, because they have data, or because a cluster can't be without them. */
-export const isRemovable = ({ kind }: Item): boolean =>
-  !["role", "password", "database", "policy", "backup"].includes(kind);
+/** Even `--prune` keeps the others, because they have data, or because the cluster can't be without them. */
+export const isRemovable = ({ kind, name }: Item, { isSharded }: ClusterState): boolean =>
+  !["role", "password", "database", "policy", "backup"].includes(kind) &&
+  !(isSharded && kind === "setting" && name in shardSettings({}));

@@ -17,9 +17,6 @@ import { type FoundDatabase, type FoundRole, readDatabases, readRoles } from "./
 export type ShardState = Pick<ClusterRecord, "settings" | "previousSettings"> & {
   readonly major: number;
   readonly ruleset: Ruleset;
-  readonly roles: readonly FoundRole[];
-  readonly databases: readonly FoundDatabase[];
-  readonly logins: OpenLogins;
   readonly loginRoles: readonly { readonly name: string; readonly method: LoginMethod }[];
 };
 
@@ -27,7 +24,12 @@ export type ClusterState = {
   readonly app: { readonly user: string; readonly database: string };
   /** Home comes first. */
   readonly shards: readonly [ShardState, ...ShardState[]];
+  /** These three are home's, because a change reaches home last. */
+  readonly roles: readonly FoundRole[];
+  readonly databases: readonly FoundDatabase[];
+  readonly logins: OpenLogins;
   readonly backups: ClusterBackups;
+  readonly isSharded: boolean;
   /** Undefined: the cluster runs no gateway itself. */
   readonly gateways?: {
     readonly rest: Pick<Place, "settings" | "secrets">;
@@ -37,13 +39,10 @@ export type ClusterState = {
 
 async function observeShard(shard: Deployment): Promise<ShardState> {
   const leader = await leaderNode(shard);
-  const [record, { versions }, sightings, logins, roles, databases, loginRoles] = await Promise.all([
+  const [record, { versions }, sightings, loginRoles] = await Promise.all([
     manage(grpcAddress(leader), "record", {}),
     manage(grpcAddress(leader), "describe", {}),
     takeSightings(shard),
-    manage(grpcAddress(leader), "logins", {}),
-    readRoles(shard),
-    readDatabases(shard),
     optedInRoles(shard),
   ]);
   const parsed = parseRuleset(sightings.find(({ id }) => id === leader.id)?.status?.ruleset?.text ?? "");
@@ -52,7 +51,7 @@ async function observeShard(shard: Deployment): Promise<ShardState> {
   }
   const { settings, previousSettings } = record;
   const major = Number.parseInt(versions.postgres, 10);
-  return { settings, previousSettings, major, ruleset: parsed.ruleset, logins, roles, databases, loginRoles };
+  return { settings, previousSettings, major, ruleset: parsed.ruleset, loginRoles };
 }
 
 export async function observeCluster(home: Deployment): Promise<ClusterState> {
@@ -63,6 +62,10 @@ export async function observeCluster(home: Deployment): Promise<ClusterState> {
   return {
     app: home.file.app,
     shards: await Promise.all([observeShard(home), ...others.map(observeShard)]),
+    roles: await readRoles(home),
+    databases: await readDatabases(home),
+    logins: await askLeader(home, "logins", {}),
+    isSharded: home.file.shards !== undefined,
     backups: await askLeader(home, "backupSettings", { needsKey: false }),
     ...(hasGateways && { gateways: { rest: await placeOf(home), tracing: await exchange(home) } }),
   };

@@ -3,6 +3,7 @@ import pg from "pg";
 import { onLeader, quoted } from "../access/accounts.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { everyShard } from "../deployment/shard-set.ts";
+import { waitsForShards } from "../shards/accounts.ts";
 import type { Role } from "./schema.ts";
 
 const flags = [
@@ -38,11 +39,19 @@ export async function readRoles(shard: Shard): Promise<FoundRole[]> {
 
 export type FoundDatabase = { readonly name: string; readonly owner: string; readonly locale: string };
 
-export async function readDatabases(shard: Shard): Promise<FoundDatabase[]> {
+/** A database that isn't complete on all shards is left out, so that `apply` finishes it. */
+export async function readDatabases(home: Shard): Promise<FoundDatabase[]> {
   const sql = `select datname as name, pg_get_userbyid(datdba) as owner,
-    case datlocprovider when 'i' then 'icu:' || datlocale when 'b' then datlocale else datcollate end as locale
+    case datlocprovider when 'i' then 'icu:' || datlocale when 'b' then datlocale else datcollate end as locale,
+    datconnlimit = 0 as "isClosed"
     from pg_database where not datistemplate order by 1`;
-  return (await onLeader(shard, sql)) as FoundDatabase[];
+  const found: FoundDatabase[] = [];
+  for (const { isClosed, ...database } of (await onLeader(home, sql)) as (FoundDatabase & { isClosed: boolean })[]) {
+    if (!isClosed || home.file.shards === undefined || !(await waitsForShards(home, database.name))) {
+      found.push(database);
+    }
+  }
+  return found;
 }
 
 function attributeSteps(role: Role): string[] {
@@ -69,8 +78,9 @@ const grant = (name: string, group: string): string =>
   `if not exists (select ${heldBy(name)} and g.rolname = ${pg.escapeLiteral(group)})
    then grant ${quoted(group)} to ${quoted(name)} with set true; end if;`;
 
-/** Home comes last, so the same call can finish an interrupted one. */
-async function onEveryShard(home: Shard, sql: string): Promise<void> {
+/** `steps` are statements of PL/pgSQL. Home comes last, so the same call can finish an interrupted one. */
+async function onEveryShard(home: Shard, steps: readonly string[]): Promise<void> {
+  const sql = `do ${pg.escapeLiteral(`declare held record; begin ${steps.join("\n")} end`)}`;
   for (const shard of (await everyShard(home)).toReversed()) {
     await onLeader(shard, sql);
   }
@@ -83,8 +93,12 @@ export function putRoles(home: Shard, roles: readonly Role[]): Promise<void> {
     ...roles.flatMap(({ name, memberOf }) => (memberOf === undefined ? [] : revocation(name, memberOf))),
     ...roles.flatMap(({ name, memberOf = [] }) => memberOf.map((group) => grant(name, group))),
   ];
-  return onEveryShard(home, `do ${pg.escapeLiteral(`declare held record; begin ${steps.join("\n")} end`)}`);
+  return onEveryShard(home, steps);
 }
 
-export const putOwner = (home: Shard, database: string, owner: string): Promise<void> =>
-  onEveryShard(home, `alter database ${quoted(database)} owner to ${quoted(owner)}`);
+/** A database that isn't sharded exists only at home. */
+export function putOwner(home: Shard, database: string, owner: string): Promise<void> {
+  const step = `if exists (select from pg_database where datname = ${pg.escapeLiteral(database)})
+    then alter database ${quoted(database)} owner to ${quoted(owner)}; end if;`;
+  return onEveryShard(home, [step]);
+}

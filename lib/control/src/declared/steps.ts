@@ -78,7 +78,7 @@ export function pathOf({ declared }: DeclaredFile, { kind, name }: Change): Path
 
 function roles({ home, state }: Scene, changes: readonly Change[]): Step {
   const wanted = changes.map(({ name, to }) => ({ name, ...(to as Attributes) }));
-  const groups = new Map([...state.shards[0].roles, ...wanted].map(({ name, memberOf }) => [name, memberOf]));
+  const groups = new Map([...state.roles, ...wanted].map(({ name, memberOf }) => [name, memberOf]));
   return {
     changes,
     async check() {
@@ -117,7 +117,7 @@ function settings(scene: Scene, changes: readonly Change[]): Step {
 function logins({ home, file, state }: Scene, changes: readonly Change[]): Step {
   const wanted = loginsOf(file, state);
   const isChanged = (name: string): boolean => changes.some((each) => each.name === name);
-  const linesOf = (name: "hba" | "ident") => (isChanged(name) ? wanted : state.shards[0].logins).lines[name];
+  const linesOf = (name: "hba" | "ident") => (isChanged(name) ? wanted : state.logins).lines[name];
   const lines = { hba: linesOf("hba"), ident: linesOf("ident") };
   const sections = loginSections.filter(isChanged);
   const { bindPassword } = wanted;
@@ -158,7 +158,7 @@ function rest({ home, target, file, state }: Scene, { to }: Change): Omit<Step, 
   const isServed = ({ name }: { name: string }): boolean => name === settings["database"];
   return {
     check: () =>
-      prepare(file.declared.databases.some(isServed) && !state.shards[0].databases.some(isServed)).then(
+      prepare(file.declared.databases.some(isServed) && !state.databases.some(isServed)).then(
         () => undefined,
       ),
     async run() {
@@ -196,7 +196,7 @@ function single(scene: Scene, change: Change): Omit<Step, "changes"> {
       return {
         async check() {
           const role = file.declared.roles.find((each) => each.name === name);
-          const found = { ...state.shards[0].roles.find((each) => each.name === name), ...role };
+          const found = { ...state.roles.find((each) => each.name === name), ...role };
           if (to !== undefined && (found.superuser || found.replication)) {
             throw bad(`${name} has superuser or replication, so it must keep a password`);
           }

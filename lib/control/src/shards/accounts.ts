@@ -86,8 +86,8 @@ async function isUnfinished([home]: readonly Leader[], database: string): Promis
 }
 
 /** It was made as a shard, and waits for the others. Otherwise it has been a cluster of its own. */
-export async function waitsForShards(home: Shard): Promise<boolean> {
-  return isUnfinished([await leaderOfShard(home)], home.file.app.database);
+export async function waitsForShards(home: Shard, database = home.file.app.database): Promise<boolean> {
+  return isUnfinished([await leaderOfShard(home)], database);
 }
 
 const localeSql = `select concat_ws(' ', pg_encoding_to_char(encoding), datlocprovider, datcollate, datctype, datlocale, daticurules)
