@@ -27,6 +27,11 @@ roles:
   - { name: analyst, memberOf: ["read'ers $$", pg_monitor] }
 databases:
   - { name: shop, owner: shop }
+gateways:
+  settings:
+    pool: { size: 30 }
+tls:
+  names: [db.example.test]
 logins:
   hba: host all analyst 192.0.2.0/24 reject
 rest:
@@ -60,6 +65,7 @@ t.test("the second apply changes nothing", async (t) => {
   t.match(await apply(declared), { code: 0 });
   t.same(await valuesOf(on.url(2, "shop:sesame", "shop"), "show work_mem"), ["16MB"]);
   t.same(await on.sql(1, "select pg_has_role('analyst', 'read''ers $$', 'usage')"), [true]);
+  t.match(await on.done(1, ["cluster", "settings"]), "work_mem = 16MB\ngateway.pool.size = 30\nnames = db.example.test\n");
   const again = await apply(declared, "--json");
   t.same(jsonIn(again.output), { changed: false, changes: [], pending: [], unlisted: [] });
 });

@@ -35,6 +35,7 @@ const state: ClusterState = {
   app: { user: "app", database: "app" },
   shards: [home],
   isSharded: false,
+  section: { gateway: { pool: { size: 40 }, access: [{ action: "reject" }] }, names: ["db.example.test"] },
   roles: [
     { ...defaultAttributes, name: "app", verifier: scramVerifier("other") },
     { ...defaultAttributes, name: "authenticator", verifier: null, inherit: false, memberOf: ["Read Ers"] },
@@ -89,6 +90,9 @@ t.test("what the file leaves out stays, and even --prune keeps roles, databases 
     /^rest: .* -> \(none\)$/,
     /^logins ldap: .* -> \(none\)$/,
     /^logins hba: /,
+    'gateway pool: {"size":40} -> (none)',
+    /^gateway access: /,
+    /^tls names: /,
     /^tracing: /,
     "setting work_mem: 8MB -> (default)",
     "setting log_file_mode: 0640 -> (default)",
@@ -138,6 +142,7 @@ t.test("a mistake names its line, and never a secret", async (t) => {
     ["postgres:\n  settings:\n    jit: off\n    JIT: on", /:4: .*duplicate key/],
     ["postgres:\n  setings: {}", /:2: postgres.setings: there is no such field/],
     ["backup:\n  settings:\n    schedule:\n      full: often", /:4: .*cron expression/],
+    ["gateways:\n  settings:\n    pool:\n      size: 0", /:4: gateways.settings.pool.size: /],
     ["\npolicy: any-n:n=5", /:2: policy: /],
     ["# nothing", /:1: the file has no sections/],
   ] as const) {

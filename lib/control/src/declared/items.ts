@@ -2,7 +2,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { messageOf } from "@quorate/common";
 import { shownLine } from "@quorate/config/access-lines.ts";
-import { type BackupAccess, repositoryName, sectionOf } from "@quorate/config/cluster-backup.ts";
+import { type BackupAccess, type BackupSection, repositoryName, sectionOf } from "@quorate/config/cluster-backup.ts";
 import { loginsConfigSchema, type OpenLogins } from "@quorate/config/logins-config.ts";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { shardSettings } from "@quorate/config/postgres-settings.ts";
@@ -15,17 +15,40 @@ import {
   readChange,
   readSecondChange,
 } from "../backups/backup-change.ts";
-import type { DeclaredFile } from "./file.ts";
+import type { DeclaredFile, FileInput } from "./file.ts";
 import type { ClusterState } from "./observe.ts";
 import { extensionItems, type Item, type Kind, listedItems, policyText, settingItems } from "./plan.ts";
 import { type Attributes, defaultAttributes } from "./roles.ts";
-import { mistakeIn, type Path, recordedLogins, restSettings } from "./schema.ts";
+import { backupSettings, mistakeIn, type Path, recordedLogins, restSettings } from "./schema.ts";
 
 /** Values are compared as JSON, which has no undefined fields. */
-const item = (kind: Kind, name: string, value: unknown, secret?: unknown): Item[] =>
-  value === undefined || value === null
-    ? []
-    : [{ kind, name, value: JSON.parse(JSON.stringify(value)), secret }];
+function item(kind: Kind, name: string, value: unknown, more: Pick<Item, "secret" | "summary"> = {}): Item[] {
+  return value === undefined || value === null ? [] : [{ kind, name, value: JSON.parse(JSON.stringify(value)), ...more }];
+}
+
+/** Leaves out the fields that are empty, or that have their defaults. Returns undefined if none is left. */
+export function short<T extends object>(section: T, defaults: Partial<Record<string, unknown>> = {}): T | undefined {
+  const isEmpty = (value: unknown): boolean => value === undefined || isDeepStrictEqual(value, []);
+  const entries = Object.entries(section).filter(([name, value]) =>
+    Object.hasOwn(defaults, name) ? !isDeepStrictEqual(value, defaults[name]) : !isEmpty(value),
+  );
+  return entries.length === 0 ? undefined : (Object.fromEntries(entries) as T);
+}
+
+function urlOf(section: BackupSection): string {
+  const { region } = Object(section["repository"]);
+  return `${repositoryName(section)}${region === undefined ? "" : `?region=${region}`}`;
+}
+
+function backupOf(section: BackupSection): FileInput["backup"] {
+  const second = sectionOf(section, "second");
+  const settings = Object.fromEntries(Object.keys(backupSettings.shape).map((name) => [name, section[name]]));
+  return {
+    url: urlOf(section),
+    second: second && { url: urlOf(second), retention: Object(section["second"]).retention },
+    settings: short(settings, backupSettings.parse({})),
+  };
+}
 
 const sorted = (names: readonly string[]): string[] => [...new Set(names)].sort();
 
@@ -40,24 +63,29 @@ export function unusualAttributes(role: Partial<Attributes>): Partial<Attributes
 }
 
 const roleItem = (name: string, role: Partial<Attributes>): Item[] =>
-  item("role", name, { ...defaultAttributes, ...unusualAttributes(role) });
+  item("role", name, { ...defaultAttributes, ...unusualAttributes(role) }, { summary: { login: true, ...unusualAttributes(role) } });
 
 function loginsItems({ settings, bindPassword, lines }: OpenLogins): Item[] {
   const filled = loginsConfigSchema.safeParse(settings).data ?? settings;
   const passwords = lines.hba.filter((line) => shownLine(line) !== line);
   return [
     ...Object.entries(filled).flatMap(([name, section]) =>
-      item("logins", name, section, name === "ldap" ? bindPassword : undefined),
+      item("logins", name, section, name === "ldap" ? { secret: bindPassword } : {}),
     ),
     ...item(
       "logins",
       "hba",
       lines.hba.length > 0 ? lines.hba.map(shownLine) : null,
-      passwords.join("\n") || undefined,
+      { secret: passwords.join("\n") || undefined },
     ),
     ...item("logins", "ident", lines.ident.length > 0 ? lines.ident : null),
   ];
 }
+
+const gatewayItems = (settings: object = {}, names: readonly string[] = []): Item[] => [
+  ...Object.entries(settings).flatMap(([name, value]) => item("gateway", name, value)),
+  ...item("tls", "names", names.length === 0 ? null : sorted(names)),
+];
 
 export type RestValue = { readonly settings: Record<string, unknown>; readonly roles: readonly string[] };
 
@@ -70,7 +98,7 @@ function restItem({ settings, roles }: RestValue, jwtSecret: string | undefined)
     "rest",
     "",
     { settings: filled, roles: all },
-    jwtSecret && (jwksUrlOf(jwtSecret)?.href ?? jwtSecret),
+    { secret: jwtSecret && (jwksUrlOf(jwtSecret)?.href ?? jwtSecret), summary: { roles: all, settings: short(filled, { ...restSettings.parse({ database: "any" }), database: undefined }) } },
   );
 }
 
@@ -84,7 +112,7 @@ function presentRest({ gateways, roles: all }: ClusterState): Item[] {
 /** The planned settings have all defaults, so the present ones go through the same planning. */
 function backupItem({ backups }: ClusterState, change: BackupChange): Item[] {
   const { settings, secrets } = planBackups("the cluster", backups, change).access;
-  return item("backup", "", settings, { ...secrets, cipherKey: undefined });
+  return item("backup", "", settings, { secret: { ...secrets, cipherKey: undefined }, summary: backupOf(settings) });
 }
 
 /** Returns the items of each shard. */
@@ -92,10 +120,11 @@ export function presentItems(state: ClusterState): Item[][] {
   const ofCluster = [
     ...state.roles.flatMap((role) => [
       ...roleItem(role.name, role),
-      ...item("password", role.name, role.verifier && "a secret", role.verifier),
+      ...item("password", role.name, role.verifier && "a secret", { secret: role.verifier }),
     ]),
     ...state.databases.flatMap(({ name, owner, locale }) => item("database", name, { owner, locale })),
     ...loginsItems(state.logins),
+    ...gatewayItems(state.section.gateway, state.section.names),
     ...presentRest(state),
     ...item("tracing", "", state.gateways?.tracing),
     ...(state.backups.present === null ? [] : backupItem(state, noChange)),
@@ -175,7 +204,7 @@ function accountItems(file: DeclaredFile, state: ClusterState, prune: boolean): 
     const kept = prune ? { login: found?.login } : found;
     return [
       ...roleItem(role.name, { ...kept, ...role }),
-      ...(password ? item("password", role.name, "a secret", scramVerifier(password, salt, iterations)) : []),
+      ...(password ? item("password", role.name, "a secret", { secret: scramVerifier(password, salt, iterations) }) : []),
     ];
   });
   const plain = (locale: string): string => locale.toLowerCase().replaceAll("-", "");
@@ -221,6 +250,7 @@ export function wantedItems(file: DeclaredFile, state: ClusterState, prune: bool
     ...listedItems(declared),
     ...accountItems(file, state, prune),
     ...loginsItems(logins),
+    ...gatewayItems(declared.gateways?.settings, declared.tls?.names),
     ...(rest
       ? restItem({ ...rest, settings: { database: state.app.database, ...rest.settings } }, jwtSecret)
       : []),

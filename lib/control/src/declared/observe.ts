@@ -10,6 +10,7 @@ import { type Deployment, processesOf } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode, takeSightings } from "../deployment/observe.ts";
 import { everyShard } from "../deployment/shard-set.ts";
 import { cliErrors } from "../error-codes.ts";
+import { type GatewaySection, readGatewaySection } from "../settings/gateway-section.ts";
 import { type Place, placeOf, type Settings } from "../settings/gateway-settings.ts";
 import { exchange } from "../settings/tracing.ts";
 import { type FoundDatabase, type FoundRole, readDatabases, readRoles } from "./roles.ts";
@@ -29,6 +30,7 @@ export type ClusterState = {
   readonly databases: readonly FoundDatabase[];
   readonly logins: OpenLogins;
   readonly backups: ClusterBackups;
+  readonly section: GatewaySection;
   readonly isSharded: boolean;
   /** Undefined: the cluster runs no gateway itself. */
   readonly gateways?: {
@@ -65,6 +67,7 @@ export async function observeCluster(home: Deployment): Promise<ClusterState> {
     roles: await readRoles(home),
     databases: await readDatabases(home),
     logins: await askLeader(home, "logins", {}),
+    section: await readGatewaySection(home),
     isSharded: home.file.shards !== undefined,
     backups: await askLeader(home, "backupSettings", { needsKey: false }),
     ...(hasGateways && { gateways: { rest: await placeOf(home), tracing: await exchange(home) } }),

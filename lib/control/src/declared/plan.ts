@@ -23,6 +23,8 @@ const order = [
   "rest",
   "logins",
   "login",
+  "gateway",
+  "tls",
   "tracing",
   "policy",
   "backup",
@@ -41,6 +43,8 @@ export type Item = {
   readonly value: unknown;
   /** It is compared only if the wanted item has one, and is never shown. */
   readonly secret?: unknown;
+  /** It is shown in place of a value that has many defaults, if the thing is new or is removed. */
+  readonly summary?: unknown;
   /** The value is stored, but not all nodes run with it yet. */
   readonly isUnfinished?: boolean | undefined;
 };
@@ -52,6 +56,7 @@ export type Change = {
   readonly from: unknown;
   readonly to: unknown;
   readonly hasNewSecret: boolean;
+  readonly summary: unknown;
 };
 
 export const keyOf = ({ kind, name }: Pick<Item, "kind" | "name">): string => `${kind} ${name}`.trim();
@@ -75,13 +80,13 @@ export function planChanges(
     }
   }
   const present = shards.map(byKey);
-  const changes = [...goals].flatMap(([key, { kind, name, value: to, secret }]) => {
+  const changes = [...goals].flatMap(([key, { kind, name, value: to, secret, summary }]) => {
     const found = present.map((items) => items.get(key));
     const hasNewSecret =
       secret !== undefined && found.some((each) => !isDeepStrictEqual(each?.secret, secret));
     const other = found.findIndex((each) => !isDeepStrictEqual(each?.value, to));
     const isNeeded = other >= 0 || hasNewSecret || found.some((each) => each?.isUnfinished);
-    return isNeeded ? [{ kind, name, from: found[Math.max(other, 0)]?.value, to, hasNewSecret }] : [];
+    return isNeeded ? [{ kind, name, from: found[Math.max(other, 0)]?.value, to, hasNewSecret, summary }] : [];
   });
   return changes.sort((a, b) => rankOf(a) - rankOf(b));
 }
@@ -164,7 +169,9 @@ function fieldsOf(from: unknown, to: unknown, path: readonly string[]): [string,
 }
 
 export function differencesOf(change: Change, restarts = false): Difference[] {
-  const { from, to, hasNewSecret } = change;
+  const { hasNewSecret, summary } = change;
+  const isWhole = change.from === undefined || change.to === undefined;
+  const [from, to] = [change.from, change.to].map((value) => (isWhole && value !== undefined ? (summary ?? value) : value));
   const fields = fieldsOf(from, to, []);
   if (hasNewSecret && from !== undefined) {
     fields.push(["", "the old secret", "a new secret"]);

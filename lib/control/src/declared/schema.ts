@@ -82,11 +82,14 @@ export const gateways = z.object({
   settings: anything.optional().describe("pool, limits, access …, as in docs/settings.md."),
 });
 
+export const tls = z.object({ names: z.array(z.string()).optional() });
+
 export const declarationSchema = z.object({
   policy: z.string().optional(),
   postgres: postgres.prefault({}),
   backup: backup.optional(),
   gateways: gateways.optional(),
+  tls: tls.optional(),
   roles: z.array(role).default([]),
   databases: z.array(database).default([]),
   logins: logins.optional(),
@@ -208,6 +211,9 @@ function* inSettings({ postgres }: Declaration): Generator<Mistake> {
     const path = ["postgres", "settings", name];
     if (protectedSettings.has(name)) {
       yield { path, message: "the cluster's safety depends on it. Remove it" };
+    }
+    if (/^(names$|certificate$|gateway\.)/.test(name)) {
+      yield { path, message: "this is no setting of PostgreSQL. Put it into gateways.settings or tls" };
     }
     if (name === bundlesSetting) {
       yield { path, message: "remove it, and list the extensions in postgres.extensions" };

@@ -17,6 +17,7 @@ import { rows as nodeRows } from "../operations/nodes.ts";
 import { performRow } from "../operations/row.ts";
 import { rows as settingRows } from "../operations/settings.ts";
 import { reporter, say } from "../report.ts";
+import { changeGatewaySection } from "../settings/gateway-section.ts";
 import { placeOf, type Settings } from "../settings/gateway-settings.ts";
 import { prepareRest, switchOff } from "../settings/rest.ts";
 import { change as changeTracing } from "../settings/tracing.ts";
@@ -69,6 +70,8 @@ export function pathOf({ declared }: DeclaredFile, { kind, name }: Change): Path
     password: ["roles", indexIn(declared.roles)],
     database: ["databases", indexIn(declared.databases)],
     logins: ["logins", name],
+    gateway: ["gateways", "settings", name],
+    tls: ["tls", name],
     login: ["logins", "roles", indexIn(declared.logins?.roles)],
     extension: ["postgres", "extensions", declared.postgres.extensions?.indexOf(name) ?? -1],
     setting: ["postgres", "settings", name],
@@ -143,6 +146,22 @@ function logins({ home, file, state }: Scene, changes: readonly Change[]): Step 
       await storeLogins(home, await everyShard(home), { settings, bindPassword, lines });
       say("the cluster has stored the settings of logins");
     },
+  };
+}
+
+/** A key that isn't among the changes stays as it is, also where a machine has its own value. */
+function gateways({ home, state }: Scene, changes: readonly Change[]): Step {
+  const valuesOf = (kind: Kind) => Object.fromEntries(changes.filter((each) => each.kind === kind).map(({ name, to }) => [name, to]));
+  const [settings, tls] = [valuesOf("gateway"), valuesOf("tls")];
+  const wanted = {
+    gateway: { ...state.section.gateway, ...settings },
+    ...("names" in tls && { names: tls["names"] ?? [] }),
+  };
+  const change = (dryRun: boolean) => changeGatewaySection(home, wanted, { dryRun, keys: Object.keys(settings) });
+  return {
+    changes,
+    check: () => change(true).then(() => undefined),
+    run: () => change(false).then(() => say("the cluster has stored the settings of its gateways")),
   };
 }
 
@@ -242,13 +261,11 @@ function single(scene: Scene, change: Change): Omit<Step, "changes"> {
   }
 }
 
-const together: Partial<Record<Kind, typeof roles>> = { role: roles, logins, setting: settings };
+/** The changes of these kinds share a step. */
+const together: Partial<Record<Kind, typeof roles>> = { role: roles, logins, gateway: gateways, tls: gateways, setting: settings };
 
 export function stepsFor(scene: Scene, changes: readonly Change[]): Step[] {
-  const groups = Map.groupBy(changes, (change) => (together[change.kind] ? change.kind : change));
-  return [...groups].map(([key, same]) =>
-    typeof key === "string"
-      ? (together[key] as typeof roles)(scene, same)
-      : { changes: same, ...single(scene, key) },
+  return [...Map.groupBy(changes, (change) => together[change.kind] ?? change)].map(([key, same]) =>
+    typeof key === "function" ? key(scene, same) : { changes: same, ...single(scene, key) },
   );
 }

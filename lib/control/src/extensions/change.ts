@@ -9,6 +9,7 @@ import { bundlesIn, forMajor, type ListedBundle, listedBundleSchema } from "@quo
 import { findInCatalogue } from "@quorate/config/programs/bundles/catalogue.ts";
 import type { BundleContents } from "@quorate/proto/management.ts";
 import { z } from "zod";
+import { settingItems } from "../declared/plan.ts";
 import { type Deployment, programsOf } from "../deployment/deployment.ts";
 import { askLeader } from "../deployment/observe.ts";
 import { coveredShards } from "../deployment/shard-set.ts";
@@ -41,6 +42,12 @@ async function surveyAll(cluster: Deployment): Promise<Shards> {
   const shards: Shards = [await survey(home), ...(await Promise.all(others.map(survey)))];
   await checkNoUpgrade(cluster);
   return shards;
+}
+
+/** A change of the extensions also finishes a rollout of settings whose restart was left for later. */
+async function hasPendingSettings({ shard }: Surveyed): Promise<boolean> {
+  const { settings, previousSettings } = await askLeader(shard, "record", {});
+  return settingItems(settings, previousSettings).some(({ isUnfinished }) => isUnfinished);
 }
 
 async function programsFor({ shard, major: own }: Surveyed, options: SourceOptions): Promise<ForPrograms> {
@@ -237,7 +244,7 @@ async function install(shards: Shards, verb: "add" | "update", options: SourceOp
     const list = await tryEverywhere(shards, bundle, programs);
     const isFirst = forMajor(home.listed, home.major).length === 0;
     const loadsCode = bundle.preload.length > 0 || (present !== undefined && bundle.modules.length > 0);
-    const needsRestart = isNew && isInUse && (isFirst || loadsCode);
+    const needsRestart = (isNew && isInUse && (isFirst || loadsCode)) || (isNew && (await hasPendingSettings(home)));
     await confirmOnShards(needsRestart ? shards.map(({ shard }) => shard) : [], options);
     if (options.dryRun === true) {
       await dropOnNodes(shards, sha256);
@@ -345,12 +352,13 @@ export async function removeExtension(
     }
   };
   await checkUnused(begun !== undefined);
-  await confirmOnShards(old?.preload.length ? shards.map(({ shard }) => shard) : [], options);
+  const restarts = Boolean(old?.preload.length) || (await hasPendingSettings(home));
+  await confirmOnShards(restarts ? shards.map(({ shard }) => shard) : [], options);
   if (options.dryRun === true) {
-    const restart = old?.preload.length
+    const restart = restarts
       ? ["restart each node, the leader last and after it has handed over"]
       : [];
-    return { ...showSteps([`remove ${name} from the cluster`, ...restart]), restarts: restart.length > 0 };
+    return { ...showSteps([`remove ${name} from the cluster`, ...restart]), restarts };
   }
   if (old !== undefined) {
     await remember("the removed bundle", removedSchema.parse(old));
