@@ -56,7 +56,10 @@ t.test("node init and node join run twice", async (t) => {
 
 t.test("a mistake that only the nodes can find changes nothing", async (t) => {
   const wrong = declared.replace("16MB", "16MB\n    wrok_mem: 1MB");
-  t.match(await apply(wrong), { code: 1, output: /cluster.yaml:5: postgres.settings.wrok_mem: .*unrecognized/ });
+  t.match(await apply(wrong), {
+    code: 1,
+    output: /cluster.yaml:5: postgres.settings.wrok_mem: .*unrecognized/,
+  });
   t.match(await apply(declared, "--dry-run"), { code: 2, output: "setting work_mem: (default) -> 16MB\n" });
   t.same(await on.sql(1, "select 1 from pg_roles where rolname = 'shop'"), []);
 });
@@ -65,7 +68,10 @@ t.test("the second apply changes nothing", async (t) => {
   t.match(await apply(declared), { code: 0 });
   t.same(await valuesOf(on.url(2, "shop:sesame", "shop"), "show work_mem"), ["16MB"]);
   t.same(await on.sql(1, "select pg_has_role('analyst', 'read''ers $$', 'usage')"), [true]);
-  t.match(await on.done(1, ["cluster", "settings"]), "work_mem = 16MB\ngateway.pool.size = 30\nnames = db.example.test\n");
+  t.match(
+    await on.done(1, ["cluster", "settings"]),
+    "work_mem = 16MB\ngateway.pool.size = 30\nnames = db.example.test\n",
+  );
   const again = await apply(declared, "--json");
   t.same(jsonIn(again.output), { changed: false, changes: [], pending: [], unlisted: [] });
 });
@@ -74,12 +80,19 @@ t.test("a restart waits for its window", async (t) => {
   mkdirSync(backups);
   chmodSync(backups, 0o777);
   const later = `${declared.replace("16MB", "16MB\n    shared_buffers: 80MB")}backup:\n  url: ${backups}\n`;
-  const starts = () => Promise.all([1, 2, 3].map((each) => on.sql(each, "select pg_postmaster_start_time()")));
+  const starts = () =>
+    Promise.all([1, 2, 3].map((each) => on.sql(each, "select pg_postmaster_start_time()")));
   const before = await starts();
-  t.match(await on.done(1, ["cluster", "set", "shared_buffers=80MB", "--dry-run"]), "80MB (restarts the nodes)");
+  t.match(
+    await on.done(1, ["cluster", "set", "shared_buffers=80MB", "--dry-run"]),
+    "80MB (restarts the nodes)",
+  );
   t.match(await apply(later, "--no-restart"), { code: 0, output: "A restart is pending for shared_buffers" });
   const { changed, pending } = jsonIn((await apply(later, "--no-restart", "--json")).output);
-  t.same([changed, pending.map(({ what }: { what: string }) => what)], [false, ["backup", "setting shared_buffers"]]);
+  t.same(
+    [changed, pending.map(({ what }: { what: string }) => what)],
+    [false, ["backup", "setting shared_buffers"]],
+  );
   t.same(await starts(), before);
   t.match(await on.done(1, ["status"]), /rollout has not ended/);
   t.match(await apply(later), { code: 0 });
@@ -91,10 +104,19 @@ t.test("an export changes nothing, and only --prune removes", async (t) => {
   const exported = await on.done(1, ["export"]);
   t.comment(exported);
   t.match(await apply(exported, "--dry-run", "--prune"), { code: 0 });
-  const less = "postgres: { settings: { shared_buffers: 80MB } }\nroles: [{ name: analyst }]\ndatabases: [{ name: shop, owner: analyst }]";
-  t.match(await apply(less, "--dry-run"), { code: 2, output: /^1 change:.*--prune:.*setting work_mem: 16MB -> \(default\)/s });
+  const less =
+    "postgres: { settings: { shared_buffers: 80MB } }\nroles: [{ name: analyst }]\ndatabases: [{ name: shop, owner: analyst }]";
+  t.match(await apply(less, "--dry-run"), {
+    code: 2,
+    output: /^1 change:.*--prune:.*setting work_mem: 16MB -> \(default\)/s,
+  });
   t.match(await apply(less, "--prune"), { code: 0 });
   t.same(await on.sql(1, "select pg_has_role('analyst', 'pg_monitor', 'member')"), [false]);
   t.same(await valuesOf(on.url(2, "shop:sesame", "shop"), "show work_mem"), ["4MB"]);
-  t.same(jsonIn((await apply(less, "--json")).output), { changed: false, changes: [], pending: [], unlisted: [] });
+  t.same(jsonIn((await apply(less, "--json")).output), {
+    changed: false,
+    changes: [],
+    pending: [],
+    unlisted: [],
+  });
 });

@@ -20,13 +20,20 @@ writeFileSync(path.join(dir, "shop.password"), "\uFEFFsesame\r\n");
 
 const cohort = ["a", "b", "c"].map((zone, at) => ({ id: nodeId(`n${at + 1}`), zone, region: "local" }));
 const keys = { AWS_ACCESS_KEY_ID: "id", AWS_SECRET_ACCESS_KEY: "sesame" };
-const bucket = readChange("s3://b/p?region=eu-west-1", { ...keys, AWS_ENDPOINT_URL: "https://s3.example.test" });
+const bucket = readChange("s3://b/p?region=eu-west-1", {
+  ...keys,
+  AWS_ENDPOINT_URL: "https://s3.example.test",
+});
 const noBackups = { revision: null, present: null, former: [], firstKey: "sesame" };
 
 const home: ShardState = {
   major: 17,
   ruleset: rulesetFor("any-n:n=2", cohort, 1),
-  settings: { work_mem: "8MB", log_file_mode: "0640", "quorate_extensions.bundles": `pgvector:17:${"0".repeat(64)}` },
+  settings: {
+    work_mem: "8MB",
+    log_file_mode: "0640",
+    "quorate_extensions.bundles": `pgvector:17:${"0".repeat(64)}`,
+  },
   previousSettings: null,
   loginRoles: [{ name: "ada", method: "ldap" }],
 };
@@ -40,7 +47,13 @@ const state: ClusterState = {
     { ...defaultAttributes, name: "app", verifier: scramVerifier("other") },
     { ...defaultAttributes, name: "authenticator", verifier: null, inherit: false, memberOf: ["Read Ers"] },
     { ...defaultAttributes, name: "Read Ers", verifier: null, login: false },
-    { ...defaultAttributes, name: "shop", verifier: scramVerifier("sesame"), createdb: true, memberOf: ["Read Ers"] },
+    {
+      ...defaultAttributes,
+      name: "shop",
+      verifier: scramVerifier("sesame"),
+      createdb: true,
+      memberOf: ["Read Ers"],
+    },
     { ...defaultAttributes, name: "ada", verifier: null },
   ],
   databases: [
@@ -54,10 +67,16 @@ const state: ClusterState = {
   },
   backups: {
     ...noBackups,
-    present: planBackups("main", noBackups, { ...bucket, settings: { ...bucket.settings, retention: { days: 30 } } }).access,
+    present: planBackups("main", noBackups, {
+      ...bucket,
+      settings: { ...bucket.settings, retention: { days: 30 } },
+    }).access,
   },
   gateways: {
-    rest: { settings: { database: "shop", maxRows: 5, passwordFile: "rest.password" }, secrets: { jwtSecret: "sesame".repeat(6) } },
+    rest: {
+      settings: { database: "shop", maxRows: 5, passwordFile: "rest.password" },
+      secrets: { jwtSecret: "sesame".repeat(6) },
+    },
     tracing: { endpoint: "http://collector.example.test:4318", ratio: 0.5, perSecond: 100 },
   },
 };
@@ -99,7 +118,11 @@ t.test("what the file leaves out stays, and even --prune keeps roles, databases 
     "extension pgvector: true -> (none)",
   ]);
   for (const isSharded of [true, false]) {
-    const cluster: ClusterState = { ...state, isSharded, shards: [{ ...home, settings: { max_prepared_transactions: 200 } }] };
+    const cluster: ClusterState = {
+      ...state,
+      isSharded,
+      shards: [{ ...home, settings: { max_prepared_transactions: 200 } }],
+    };
     const isReset = planned(text, { prune: true, cluster }).join().includes("max_prepared_transactions");
     t.equal(isReset, !isSharded, "shards need prepared transactions");
   }
@@ -121,7 +144,10 @@ t.test("an interrupted apply is finished", async (t) => {
   const text = "postgres: { settings: { work_mem: 8MB } }";
   const behind: ClusterState = { ...state, shards: [home, { ...home, settings: {} }] };
   t.same(planned(text, { cluster: behind }), ["setting work_mem: (default) -> 8MB"]);
-  const open: ClusterState = { ...state, shards: [{ ...home, previousSettings: { ...home.settings, work_mem: "1MB" } }] };
+  const open: ClusterState = {
+    ...state,
+    shards: [{ ...home, previousSettings: { ...home.settings, work_mem: "1MB" } }],
+  };
   t.same(planned(text, { cluster: open }), ["setting work_mem: 8MB is stored, but not yet in force"]);
 });
 
@@ -138,7 +164,10 @@ t.test("a mistake names its line, and never a secret", async (t) => {
     ["roles:\n  - name: a\n    memberOf:\n      - shop\n      - b", /:5: .*there is no role b/],
     ["roles:\n  - name: postgres", /:2: .*uses the name postgres itself/],
     ["\ndatabases:\n  - name: shop\n    locale: C", /:4: .*can't be changed/],
-    ["postgres:\n  settings:\n    jit: off\n    fsync: off", /:4: postgres.settings.fsync: the cluster's safety/],
+    [
+      "postgres:\n  settings:\n    jit: off\n    fsync: off",
+      /:4: postgres.settings.fsync: the cluster's safety/,
+    ],
     ["postgres:\n  settings:\n    jit: off\n    JIT: on", /:4: .*duplicate key/],
     ["postgres:\n  setings: {}", /:2: postgres.setings: there is no such field/],
     ["backup:\n  settings:\n    schedule:\n      full: often", /:4: .*cron expression/],
@@ -152,7 +181,12 @@ t.test("a mistake names its line, and never a secret", async (t) => {
 });
 
 t.test("cluster settings prints each value once", async (t) => {
-  const stored = (name: string, value: string, running?: string) => ({ name, value, source: "cluster set", running });
+  const stored = (name: string, value: string, running?: string) => ({
+    name,
+    value,
+    source: "cluster set",
+    running,
+  });
   const node = [stored("work_mem", "8MB"), stored("shared_buffers", "1GB", "64MB")];
   const text = settingLines({ work_mem: "8MB", shared_buffers: "1GB" }, { n1: node, n2: node }).join("\n");
   t.same(text.match(/work_mem.*|shared_buffers/g), ["work_mem = 8MB", "shared_buffers"]);

@@ -72,7 +72,8 @@ export async function applyFile(
   }
   // A change of the extensions would also finish the rollout of the settings, with its restart.
   const holdsExtensions = [...restarting].some(({ kind }) => kind === "setting");
-  const waits = (each: Change): boolean => restarting.has(each) || (holdsExtensions && each.kind === "extension");
+  const waits = (each: Change): boolean =>
+    restarting.has(each) || (holdsExtensions && each.kind === "extension");
   const waiting = options.restart === false ? planned.filter(waits) : [];
   // A new value of a setting is stored at once. Anything else that needs a restart waits as a whole.
   const due = planned.filter(

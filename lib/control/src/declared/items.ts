@@ -2,7 +2,12 @@
 import { isDeepStrictEqual } from "node:util";
 import { messageOf } from "@quorate/common";
 import { shownLine } from "@quorate/config/access-lines.ts";
-import { type BackupAccess, type BackupSection, repositoryName, sectionOf } from "@quorate/config/cluster-backup.ts";
+import {
+  type BackupAccess,
+  type BackupSection,
+  repositoryName,
+  sectionOf,
+} from "@quorate/config/cluster-backup.ts";
 import { loginsConfigSchema, type OpenLogins } from "@quorate/config/logins-config.ts";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { shardSettings } from "@quorate/config/postgres-settings.ts";
@@ -23,11 +28,16 @@ import { backupSettings, mistakeIn, type Path, recordedLogins, restSettings } fr
 
 /** Values are compared as JSON, which has no undefined fields. */
 function item(kind: Kind, name: string, value: unknown, more: Pick<Item, "secret" | "summary"> = {}): Item[] {
-  return value === undefined || value === null ? [] : [{ kind, name, value: JSON.parse(JSON.stringify(value)), ...more }];
+  return value === undefined || value === null
+    ? []
+    : [{ kind, name, value: JSON.parse(JSON.stringify(value)), ...more }];
 }
 
 /** Leaves out the fields that are empty, or that have their defaults. Returns undefined if none is left. */
-export function short<T extends object>(section: T, defaults: Partial<Record<string, unknown>> = {}): T | undefined {
+export function short<T extends object>(
+  section: T,
+  defaults: Partial<Record<string, unknown>> = {},
+): T | undefined {
   const isEmpty = (value: unknown): boolean => value === undefined || isDeepStrictEqual(value, []);
   const entries = Object.entries(section).filter(([name, value]) =>
     Object.hasOwn(defaults, name) ? !isDeepStrictEqual(value, defaults[name]) : !isEmpty(value),
@@ -63,7 +73,12 @@ export function unusualAttributes(role: Partial<Attributes>): Partial<Attributes
 }
 
 const roleItem = (name: string, role: Partial<Attributes>): Item[] =>
-  item("role", name, { ...defaultAttributes, ...unusualAttributes(role) }, { summary: { login: true, ...unusualAttributes(role) } });
+  item(
+    "role",
+    name,
+    { ...defaultAttributes, ...unusualAttributes(role) },
+    { summary: { login: true, ...unusualAttributes(role) } },
+  );
 
 function loginsItems({ settings, bindPassword, lines }: OpenLogins): Item[] {
   const filled = loginsConfigSchema.safeParse(settings).data ?? settings;
@@ -72,12 +87,9 @@ function loginsItems({ settings, bindPassword, lines }: OpenLogins): Item[] {
     ...Object.entries(filled).flatMap(([name, section]) =>
       item("logins", name, section, name === "ldap" ? { secret: bindPassword } : {}),
     ),
-    ...item(
-      "logins",
-      "hba",
-      lines.hba.length > 0 ? lines.hba.map(shownLine) : null,
-      { secret: passwords.join("\n") || undefined },
-    ),
+    ...item("logins", "hba", lines.hba.length > 0 ? lines.hba.map(shownLine) : null, {
+      secret: passwords.join("\n") || undefined,
+    }),
     ...item("logins", "ident", lines.ident.length > 0 ? lines.ident : null),
   ];
 }
@@ -98,7 +110,13 @@ function restItem({ settings, roles }: RestValue, jwtSecret: string | undefined)
     "rest",
     "",
     { settings: filled, roles: all },
-    { secret: jwtSecret && (jwksUrlOf(jwtSecret)?.href ?? jwtSecret), summary: { roles: all, settings: short(filled, { ...restSettings.parse({ database: "any" }), database: undefined }) } },
+    {
+      secret: jwtSecret && (jwksUrlOf(jwtSecret)?.href ?? jwtSecret),
+      summary: {
+        roles: all,
+        settings: short(filled, { ...restSettings.parse({ database: "any" }), database: undefined }),
+      },
+    },
   );
 }
 
@@ -112,7 +130,10 @@ function presentRest({ gateways, roles: all }: ClusterState): Item[] {
 /** The planned settings have all defaults, so the present ones go through the same planning. */
 function backupItem({ backups }: ClusterState, change: BackupChange): Item[] {
   const { settings, secrets } = planBackups("the cluster", backups, change).access;
-  return item("backup", "", settings, { secret: { ...secrets, cipherKey: undefined }, summary: backupOf(settings) });
+  return item("backup", "", settings, {
+    secret: { ...secrets, cipherKey: undefined },
+    summary: backupOf(settings),
+  });
 }
 
 /** Returns the items of each shard. */
@@ -204,7 +225,9 @@ function accountItems(file: DeclaredFile, state: ClusterState, prune: boolean): 
     const kept = prune ? { login: found?.login } : found;
     return [
       ...roleItem(role.name, { ...kept, ...role }),
-      ...(password ? item("password", role.name, "a secret", { secret: scramVerifier(password, salt, iterations) }) : []),
+      ...(password
+        ? item("password", role.name, "a secret", { secret: scramVerifier(password, salt, iterations) })
+        : []),
     ];
   });
   const plain = (locale: string): string => locale.toLowerCase().replaceAll("-", "");

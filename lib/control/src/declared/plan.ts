@@ -86,7 +86,9 @@ export function planChanges(
       secret !== undefined && found.some((each) => !isDeepStrictEqual(each?.secret, secret));
     const other = found.findIndex((each) => !isDeepStrictEqual(each?.value, to));
     const isNeeded = other >= 0 || hasNewSecret || found.some((each) => each?.isUnfinished);
-    return isNeeded ? [{ kind, name, from: found[Math.max(other, 0)]?.value, to, hasNewSecret, summary }] : [];
+    return isNeeded
+      ? [{ kind, name, from: found[Math.max(other, 0)]?.value, to, hasNewSecret, summary }]
+      : [];
   });
   return changes.sort((a, b) => rankOf(a) - rankOf(b));
 }
@@ -171,7 +173,9 @@ function fieldsOf(from: unknown, to: unknown, path: readonly string[]): [string,
 export function differencesOf(change: Change, restarts = false): Difference[] {
   const { hasNewSecret, summary } = change;
   const isWhole = change.from === undefined || change.to === undefined;
-  const [from, to] = [change.from, change.to].map((value) => (isWhole && value !== undefined ? (summary ?? value) : value));
+  const [from, to] = [change.from, change.to].map((value) =>
+    isWhole && value !== undefined ? (summary ?? value) : value,
+  );
   const fields = fieldsOf(from, to, []);
   if (hasNewSecret && from !== undefined) {
     fields.push(["", "the old secret", "a new secret"]);

@@ -46,7 +46,9 @@ export async function readDatabases(home: Shard): Promise<FoundDatabase[]> {
     datconnlimit = 0 as "isClosed"
     from pg_database where not datistemplate order by 1`;
   const found: FoundDatabase[] = [];
-  for (const { isClosed, ...database } of (await onLeader(home, sql)) as (FoundDatabase & { isClosed: boolean })[]) {
+  for (const { isClosed, ...database } of (await onLeader(home, sql)) as (FoundDatabase & {
+    isClosed: boolean;
+  })[]) {
     if (!isClosed || home.file.shards === undefined || !(await waitsForShards(home, database.name))) {
       found.push(database);
     }

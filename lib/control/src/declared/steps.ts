@@ -151,13 +151,15 @@ function logins({ home, file, state }: Scene, changes: readonly Change[]): Step 
 
 /** A key that isn't among the changes stays as it is, also where a machine has its own value. */
 function gateways({ home, state }: Scene, changes: readonly Change[]): Step {
-  const valuesOf = (kind: Kind) => Object.fromEntries(changes.filter((each) => each.kind === kind).map(({ name, to }) => [name, to]));
+  const valuesOf = (kind: Kind) =>
+    Object.fromEntries(changes.filter((each) => each.kind === kind).map(({ name, to }) => [name, to]));
   const [settings, tls] = [valuesOf("gateway"), valuesOf("tls")];
   const wanted = {
     gateway: { ...state.section.gateway, ...settings },
     ...("names" in tls && { names: tls["names"] ?? [] }),
   };
-  const change = (dryRun: boolean) => changeGatewaySection(home, wanted, { dryRun, keys: Object.keys(settings) });
+  const change = (dryRun: boolean) =>
+    changeGatewaySection(home, wanted, { dryRun, keys: Object.keys(settings) });
   return {
     changes,
     check: () => change(true).then(() => undefined),
@@ -262,7 +264,13 @@ function single(scene: Scene, change: Change): Omit<Step, "changes"> {
 }
 
 /** The changes of these kinds share a step. */
-const together: Partial<Record<Kind, typeof roles>> = { role: roles, logins, gateway: gateways, tls: gateways, setting: settings };
+const together: Partial<Record<Kind, typeof roles>> = {
+  role: roles,
+  logins,
+  gateway: gateways,
+  tls: gateways,
+  setting: settings,
+};
 
 export function stepsFor(scene: Scene, changes: readonly Change[]): Step[] {
   return [...Map.groupBy(changes, (change) => together[change.kind] ?? change)].map(([key, same]) =>

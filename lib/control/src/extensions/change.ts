@@ -244,7 +244,8 @@ async function install(shards: Shards, verb: "add" | "update", options: SourceOp
     const list = await tryEverywhere(shards, bundle, programs);
     const isFirst = forMajor(home.listed, home.major).length === 0;
     const loadsCode = bundle.preload.length > 0 || (present !== undefined && bundle.modules.length > 0);
-    const needsRestart = (isNew && isInUse && (isFirst || loadsCode)) || (isNew && (await hasPendingSettings(home)));
+    const needsRestart =
+      (isNew && isInUse && (isFirst || loadsCode)) || (isNew && (await hasPendingSettings(home)));
     await confirmOnShards(needsRestart ? shards.map(({ shard }) => shard) : [], options);
     if (options.dryRun === true) {
       await dropOnNodes(shards, sha256);
@@ -355,9 +356,7 @@ export async function removeExtension(
   const restarts = Boolean(old?.preload.length) || (await hasPendingSettings(home));
   await confirmOnShards(restarts ? shards.map(({ shard }) => shard) : [], options);
   if (options.dryRun === true) {
-    const restart = restarts
-      ? ["restart each node, the leader last and after it has handed over"]
-      : [];
+    const restart = restarts ? ["restart each node, the leader last and after it has handed over"] : [];
     return { ...showSteps([`remove ${name} from the cluster`, ...restart]), restarts };
   }
   if (old !== undefined) {

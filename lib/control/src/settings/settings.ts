@@ -329,7 +329,11 @@ export async function changeSettings(
 type Sources = Readonly<Record<string, ReplyOf<"settingSources">>>;
 
 /** Each value appears once: as a line if all nodes run with what the cluster has stored, and otherwise in the table. */
-export function settingLines(settings: Settings, sources: Sources, ofGateways: readonly string[] = []): string[] {
+export function settingLines(
+  settings: Settings,
+  sources: Sources,
+  ofGateways: readonly string[] = [],
+): string[] {
   const found = Object.values(sources).flat();
   const isStored = ({ source }: (typeof found)[number]): boolean => source === "cluster set";
   const isUniform = (name: string): boolean =>
@@ -363,7 +367,9 @@ export function settingLines(settings: Settings, sources: Sources, ofGateways: r
       return [name, value, same.map(({ node }) => node).join(","), basis ? `${source}: ${basis}` : source];
     });
   return [
-    ...(Object.keys(settings).length + ofGateways.length === 0 ? ['Nothing has been set with "quorate cluster set".'] : [...lines, ...ofGateways]),
+    ...(Object.keys(settings).length + ofGateways.length === 0
+      ? ['Nothing has been set with "quorate cluster set".']
+      : [...lines, ...ofGateways]),
     ...(rows.length === 0 ? [] : ["", ...formatTable([["SETTING", "VALUE", "NODES", "FROM"], ...rows])]),
   ];
 }
