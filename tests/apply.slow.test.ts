@@ -2,6 +2,7 @@
 /** A script that runs twice builds three machines from one file. */
 import { chmodSync, mkdirSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import { certify, newAuthority, newKey } from "@quorate/common";
 import { NewMachines, valuesOf } from "@quorate/lab/machines/adoption.ts";
 import t from "tap";
 
@@ -16,6 +17,11 @@ async function apply(text: string, ...options: string[]) {
   t.comment(result.output);
   return result;
 }
+
+const key = newKey();
+const holder = { name: "db", unit: "node", hosts: ["db.example.test"], days: 90 } as const;
+writeFileSync(path.join(on.root, "db.crt"), await certify(holder, key, await newAuthority("company")));
+writeFileSync(path.join(on.root, "db.key"), key);
 
 const declared = `policy: two-zones
 postgres:
@@ -32,6 +38,8 @@ gateways:
     pool: { size: 30 }
 tls:
   names: [db.example.test]
+  certificateFile: db.crt
+  keyFile: db.key
 logins:
   hba: host all analyst 192.0.2.0/24 reject
 rest:
@@ -70,7 +78,7 @@ t.test("the second apply changes nothing", async (t) => {
   t.same(await on.sql(1, "select pg_has_role('analyst', 'read''ers $$', 'usage')"), [true]);
   t.match(
     await on.done(1, ["cluster", "settings"]),
-    "work_mem = 16MB\ngateway.pool.size = 30\nnames = db.example.test\n",
+    "work_mem = 16MB\ngateway.pool.size = 30\nnames = db.example.test\ncertificate = db.example.test until",
   );
   const again = await apply(declared, "--json");
   t.same(jsonIn(again.output), { changed: false, changes: [], pending: [], unlisted: [] });

@@ -8,7 +8,7 @@ import t from "tap";
 import { planBackups, readChange } from "../src/backups/backup-change.ts";
 import { declarationOf, yamlOf } from "../src/declared/export.ts";
 import { readDeclaredFile } from "../src/declared/file.ts";
-import { isRemovable, presentItems, wantedItems } from "../src/declared/items.ts";
+import { backupChangeOf, isRemovable, presentItems, wantedItems } from "../src/declared/items.ts";
 import type { ClusterState, ShardState } from "../src/declared/observe.ts";
 import { differencesOf, lineOf, planChanges } from "../src/declared/plan.ts";
 import { defaultAttributes } from "../src/declared/roles.ts";
@@ -97,6 +97,12 @@ t.test("an exported file has no secret, and changes nothing", async (t) => {
   t.same(planned(text, { prune: true, env: { ...keys, AWS_ACCESS_KEY_ID: "unrelated" } }), []);
   t.same(planned(`\uFEFF${text.replaceAll("\n", "\r\n")}`), [], "as Windows saves it");
   t.same(planned(text.replace("days: 30", "days: 31")), ["backup retention.days: 30 -> 31"], "control");
+  const { settings } = backupChangeOf(
+    readDeclaredFile(path.join(dir, "cluster.yaml"), {}),
+    state.backups.present,
+    false,
+  );
+  t.same(Object.keys(settings), ["retention"], "no other shard is moved to home's repository");
 });
 
 t.test("what the file leaves out stays, and even --prune keeps roles, databases and backups", async (t) => {

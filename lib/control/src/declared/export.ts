@@ -37,7 +37,7 @@ export function declarationOf(state: ClusterState): FileInput {
     }),
     backup: only("backup"),
     gateways: all("gateway").length === 0 ? undefined : { settings: state.section.gateway },
-    tls: short({ names: [...state.section.names] }),
+    tls: short({ names: [...state.section.names], certificate: state.section.certificate }),
     roles: state.roles
       .filter(({ name }) => !isOwn(name))
       .map((role) => ({ name: role.name, ...unusualAttributes(role) })),

@@ -37,6 +37,9 @@ const fileSchema = shared.declarationSchema.extend({
   roles: z.array(shared.role.extend({ passwordFile: text, passwordEnv: text })).default([]),
   logins: shared.logins.extend({ ldapPasswordFile: text, ldapPasswordEnv: text, hbaFile: text }).optional(),
   rest: shared.rest.extend({ jwtSecretFile: text, jwtSecretEnv: text }).optional(),
+  tls: shared.tls
+    .extend({ certificate: text, certificateFile: text, keyFile: text, keyEnv: text })
+    .optional(),
   tracing: tracingSchema.required({ endpoint: true }).optional(),
 });
 
@@ -50,6 +53,7 @@ export type DeclaredFile = {
     readonly passwords: ReadonlyMap<string, string>;
     readonly ldapPassword: string | undefined;
     readonly jwtSecret: string | undefined;
+    readonly key: string | undefined;
     readonly buckets: Readonly<Record<"first" | "second", Variables | undefined>>;
   };
   /** Returns the error for a mistake, with its line. */
@@ -93,7 +97,8 @@ function unknownKeys(given: unknown, parsed: unknown): shared.Path[] {
 }
 
 function whyUnknown(path: shared.Path): string {
-  const [, secret] = /^(password|ldapPassword|jwtSecret|secret)(Secret)?$/.exec(String(path.at(-1))) ?? [];
+  const [, secret] =
+    /^(password|ldapPassword|jwtSecret|key|secret)(Secret)?$/.exec(String(path.at(-1))) ?? [];
   return secret === undefined
     ? "there is no such field"
     : `the file must not hold a secret. Name it with ${secret}File or ${secret}Env`;
@@ -102,9 +107,7 @@ function whyUnknown(path: shared.Path): string {
 function parse(source: string, file: string): Omit<DeclaredFile, "secrets"> {
   const lineCounter = new LineCounter();
   const errorAt = (offset: number, message: string): Error =>
-    bad(
-      `${file}:${lineCounter.linePos(offset).line}: ${message.replace(/(\.|\. Nothing was changed\.?)$/, "")}. Nothing was changed`,
-    );
+    bad(`${file}:${lineCounter.linePos(offset).line}: ${message}`);
   const document = parseDocument(source.replaceAll(/\r\n?/g, "\n"), {
     lineCounter,
     merge: true,
@@ -187,7 +190,7 @@ export function readDeclaredFile(file: string, env: Variables): DeclaredFile {
     const named = names?.map((name, index) => [name, variable([...at, "secretEnv", index], name)]);
     return lines === undefined ? named && Object.fromEntries(named) : parseEnv(lines);
   };
-  const { policy, backup, roles, logins } = declared;
+  const { policy, backup, roles, logins, tls } = declared;
   const passwords = roles.flatMap(({ name }, at) => {
     const password = secret(["roles", at], "password");
     if (password !== undefined && !isPassword(password)) {
@@ -200,16 +203,26 @@ export function readDeclaredFile(file: string, env: Variables): DeclaredFile {
       "the file must not hold a secret. Put all these lines into a file, and name it with hbaFile";
     throw refusal({ path: ["logins", "hba"], message });
   }
+  if (
+    tls?.certificate !== undefined &&
+    (tls.certificateFile !== undefined || tls.certificate.includes("PRIVATE KEY"))
+  ) {
+    const message =
+      "give either this or certificateFile. The file must not hold the key, so name that with keyFile or keyEnv";
+    throw refusal({ path: ["tls", "certificate"], message });
+  }
   return {
     declared: {
       ...declared,
       policy: policy && absolutePolicy(policy, directory),
+      tls: tls && { ...tls, certificate: tls.certificate ?? secret(["tls"], "certificate") },
       logins: logins && { ...logins, hba: logins.hba ?? secret(["logins"], "hba") },
     },
     secrets: {
       passwords: new Map(passwords),
       ldapPassword: secret(["logins"], "ldapPassword"),
       jwtSecret: secret(["rest"], "jwtSecret")?.trim(),
+      key: secret(["tls"], "key"),
       buckets: {
         first: variables(["backup"], backup?.secretEnv),
         second: variables(["backup", "second"], backup?.second?.secretEnv),

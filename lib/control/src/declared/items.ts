@@ -11,6 +11,7 @@ import {
 import { loginsConfigSchema, type OpenLogins } from "@quorate/config/logins-config.ts";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { shardSettings } from "@quorate/config/postgres-settings.ts";
+import { checkedCertificate, summaryOf } from "@quorate/config/public-certificate.ts";
 import { jwksUrlOf, jwtKeysOf } from "@quorate/config/rest-config.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";
 import {
@@ -94,10 +95,27 @@ function loginsItems({ settings, bindPassword, lines }: OpenLogins): Item[] {
   ];
 }
 
-const gatewayItems = (settings: object = {}, names: readonly string[] = []): Item[] => [
+const gatewayItems = (settings: object = {}, names: readonly string[] = [], chain?: string): Item[] => [
   ...Object.entries(settings).flatMap(([name, value]) => item("gateway", name, value)),
   ...item("tls", "names", names.length === 0 ? null : sorted(names)),
+  ...item("tls", "certificate", chain && summaryOf(chain)),
 ];
+
+/** Returns the chain as the cluster stores it. The cluster's present certificate needs no key. */
+function chainOf(
+  { declared, secrets: { key }, refusal }: DeclaredFile,
+  { section }: ClusterState,
+): string | undefined {
+  const cert = declared.tls?.certificate;
+  if (key === undefined && (cert === undefined || cert.trim() === section.certificate?.trim())) {
+    return cert && section.certificate;
+  }
+  const checked = checkedCertificate({ cert: cert ?? "", key: key ?? cert ?? "" }, Date.now());
+  if (typeof checked === "string") {
+    throw refusal({ path: ["tls"], message: checked });
+  }
+  return checked.cert;
+}
 
 export type RestValue = { readonly settings: Record<string, unknown>; readonly roles: readonly string[] };
 
@@ -145,7 +163,7 @@ export function presentItems(state: ClusterState): Item[][] {
     ]),
     ...state.databases.flatMap(({ name, owner, locale }) => item("database", name, { owner, locale })),
     ...loginsItems(state.logins),
-    ...gatewayItems(state.section.gateway, state.section.names),
+    ...gatewayItems(state.section.gateway, state.section.names, state.section.certificate),
     ...presentRest(state),
     ...item("tracing", "", state.gateways?.tracing),
     ...(state.backups.present === null ? [] : backupItem(state, noChange)),
@@ -184,7 +202,9 @@ export function backupChangeOf(
       const { region, "kms-key": kmsKeyId } = Object.fromEntries(given);
       const repository = { ...Object(before["repository"]), ...(kmsKeyId && { kmsKeyId }) };
       if ((region ?? repository.region) === repository.region) {
-        return { settings: choice === "first" ? { repository } : { second: { repository } }, secrets: {} };
+        // The change goes to all shards, and each of a local cluster has its own directory.
+        const first = isDeepStrictEqual(repository, before["repository"]) ? {} : { repository };
+        return { settings: choice === "first" ? first : { second: { repository } }, secrets: {} };
       }
     }
     const read = choice === "first" ? readChange : readSecondChange;
@@ -273,7 +293,7 @@ export function wantedItems(file: DeclaredFile, state: ClusterState, prune: bool
     ...listedItems(declared),
     ...accountItems(file, state, prune),
     ...loginsItems(logins),
-    ...gatewayItems(declared.gateways?.settings, declared.tls?.names),
+    ...gatewayItems(declared.gateways?.settings, declared.tls?.names, chainOf(file, state)),
     ...(rest
       ? restItem({ ...rest, settings: { database: state.app.database, ...rest.settings } }, jwtSecret)
       : []),

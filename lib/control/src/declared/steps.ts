@@ -150,13 +150,17 @@ function logins({ home, file, state }: Scene, changes: readonly Change[]): Step 
 }
 
 /** A key that isn't among the changes stays as it is, also where a machine has its own value. */
-function gateways({ home, state }: Scene, changes: readonly Change[]): Step {
+function gateways({ home, file, state }: Scene, changes: readonly Change[]): Step {
   const valuesOf = (kind: Kind) =>
     Object.fromEntries(changes.filter((each) => each.kind === kind).map(({ name, to }) => [name, to]));
   const [settings, tls] = [valuesOf("gateway"), valuesOf("tls")];
+  const cert = file.declared.tls?.certificate ?? "";
   const wanted = {
     gateway: { ...state.section.gateway, ...settings },
     ...("names" in tls && { names: tls["names"] ?? [] }),
+    ...("certificate" in tls && {
+      certificate: tls["certificate"] ? { cert, key: file.secrets.key ?? cert } : null,
+    }),
   };
   const change = (dryRun: boolean) =>
     changeGatewaySection(home, wanted, { dryRun, keys: Object.keys(settings) });
