@@ -80,6 +80,7 @@ t.test("the second apply changes nothing", async (t) => {
     await on.done(1, ["cluster", "settings"]),
     "work_mem = 16MB\ngateway.pool.size = 30\nnames = db.example.test\ncertificate = db.example.test until",
   );
+  t.match(await on.done(1, ["events"]), "quorate apply: password shop: (none) -> a secret");
   const again = await apply(declared, "--json");
   t.same(jsonIn(again.output), { changed: false, changes: [], pending: [], unlisted: [] });
 });

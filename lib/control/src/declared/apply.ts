@@ -7,6 +7,7 @@ import type { Deployment } from "../deployment/deployment.ts";
 import type { Target } from "../deployment/target.ts";
 import { betweenSteps } from "../interrupt.ts";
 import { counted, note, reporter, reportingTo, warn } from "../report.ts";
+import { audited } from "../status/events.ts";
 import { readDeclaredFile } from "./file.ts";
 import { isRemovable, presentItems, wantedItems } from "./items.ts";
 import { observeCluster } from "./observe.ts";
@@ -43,6 +44,15 @@ async function check({ file }: Scene, { check, changes }: Step): Promise<readonl
     const isOfCluster = /^(rpc_|no_leader|node_unreachable|loss_not_accepted)/.test(codeOf(error) ?? "");
     throw blamed === undefined || isOfCluster ? error : file.refusal({ path: pathOf(file, blamed), message });
   }
+}
+
+/** The leader writes changes of the record into the audit trail by itself, but these are changes of the database. */
+function runAudited(home: Deployment, { changes, run }: Step): Promise<unknown> {
+  const kind = changes[0]?.kind;
+  const lines = changes.flatMap((each) => differencesOf(each)).map(lineOf);
+  return kind === "role" || kind === "password" || kind === "database"
+    ? audited(home, kind === "database" ? kind : "role", `quorate apply: ${lines.join("; ")}`, run)
+    : run();
 }
 
 function show(title: string, differences: readonly Difference[]): void {
@@ -92,9 +102,9 @@ export async function applyFile(
     note(due.length === 0 ? "There is nothing to change." : "Nothing has been changed.");
     return { changed: due.length > 0, changes, pending, unlisted };
   }
-  for (const [at, { run }] of stepsFor(scene, due).entries()) {
+  for (const [at, step] of stepsFor(scene, due).entries()) {
     betweenSteps();
-    await run().catch((error: unknown) => {
+    await runAudited(home, step).catch((error: unknown) => {
       if (at > 0) {
         warn("The changes before this one have been made. Fix the reason, and apply the file again.");
       }

@@ -160,6 +160,7 @@ export const withoutReleaseCheck: ReadonlySet<string> = new Set([
 const auditedOperations: ReadonlySet<string> = new Set([
   "role create",
   "role password",
+  "apply --role",
   "database create",
   "database fix-ctype",
   "login allow",
