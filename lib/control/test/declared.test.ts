@@ -1,6 +1,8 @@
+import { X509Certificate } from "node:crypto";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import path from "node:path";
+import { certify, newAuthority, newKey } from "@quorate/common";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { nodeId } from "@quorate/consensus";
 import { scramVerifier } from "@quorate/wire/scram.ts";
@@ -144,6 +146,25 @@ t.test("values are compared as PostgreSQL has them, and secrets are never shown"
   t.same(planned(`backup: { url: "s3://b/p?region=eu-west-1", secretEnv: [${Object.keys(env)}] }`, { env }), [
     "backup: the old secret -> a new secret",
   ]);
+});
+
+t.test("a certificate is exported without its key, which the file can only name", async (t) => {
+  const key = newKey();
+  const holder = { name: "db", unit: "node", hosts: ["db.example.test"], days: 90 } as const;
+  const certificate = await certify(holder, key, await newAuthority("company"));
+  writeFileSync(path.join(dir, "db.crt"), certificate);
+  const text = "tls: { certificateFile: db.crt, keyEnv: KEY }";
+  t.match(planned(text, { env: { KEY: key } }), [/^tls certificate: \(none\) -> db.example.test until/]);
+  t.throws(() => planned(text, { env: { KEY: newKey() } }), /:1: tls: the key doesn't belong/);
+  t.throws(
+    () => planned(JSON.stringify({ tls: { certificate: certificate + key } })),
+    /must not hold the key/,
+  );
+  const cluster = {
+    ...state,
+    section: { ...state.section, certificate: new X509Certificate(certificate).toString() },
+  };
+  t.same(planned(yamlOf(declarationOf(cluster)), { cluster, prune: true }), []);
 });
 
 t.test("an interrupted apply is finished", async (t) => {
