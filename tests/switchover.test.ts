@@ -22,6 +22,7 @@ t.test("switchover --to each node in turn, then a stop and start of the whole cl
     const trail = await quorate("events", "--json", "--dir", cluster.dir);
     const recorded = JSON.parse(trail.stdout) as {
       id: string;
+      kind: string;
       row: string;
       outcome: string;
       inputs: unknown;
@@ -32,7 +33,7 @@ t.test("switchover --to each node in turn, then a stop and start of the whole cl
     );
     const why = await quorate(
       "events",
-      recorded.find(({ row }) => row === "switchover")?.id ?? "",
+      recorded.find(({ kind }) => kind !== "change")?.id ?? "",
       "--dir",
       cluster.dir,
     );
