@@ -257,9 +257,15 @@ function addConnections(program: Command, exit: Exit): void {
         "list the gateway of every node, so that the string still works when a node is lost (the default except in a local cluster)",
       ).conflicts(["role", "node", "all", "shard"]),
     )
+    .addOption(
+      new Option(
+        "--haproxy",
+        "print a complete configuration for HAProxy in front of the gateways instead",
+      ).conflicts(["role", "node", "all", "allGateways", "shard"]),
+    )
     .addOption(jsonOption())
     .action(async (options) => {
-      await run("url", options, ({ url }) => console.log(url));
+      await run("url", options, (result) => console.log("url" in result ? result.url : result.haproxy));
     });
   clusterCommand(
     program,

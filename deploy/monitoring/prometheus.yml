@@ -14,14 +14,15 @@ scrape_configs:
       credentials_file: quorate.token # quorate secret monitoring
     tls_config:
       ca_file: quorate-ca.pem # quorate secret authority
-    static_configs:
-      - targets: ["10.0.1.1:5436", "10.0.1.2:5436", "10.0.1.3:5436"]
-        labels:
-          # Alerts and dashboard need this label on every series. Give each cluster another name.
-          cluster: main
-      # Each further shard is a group with its own name:
-      # - targets: ["10.0.2.1:5436", "10.0.2.2:5436", "10.0.2.3:5436"]
-      #   labels: { cluster: main-s2 }
+    # Each node lists all nodes and shards, with the label "cluster" that alerts and dashboard need.
+    # Two are asked, so that Prometheus can start while one of them is down.
+    http_sd_configs:
+      - url: https://10.0.1.1:5436/targets
+        authorization: { type: Bearer, credentials_file: quorate.token }
+        tls_config: { ca_file: quorate-ca.pem }
+      - url: https://10.0.1.2:5436/targets
+        authorization: { type: Bearer, credentials_file: quorate.token }
+        tls_config: { ca_file: quorate-ca.pem }
     metric_relabel_configs:
       - action: labeldrop
         regex: exported_cluster

@@ -65,6 +65,7 @@ const programs = [
   "mvn",
   "go",
   "strace",
+  "haproxy",
   "actionlint",
   "clang-format-22",
   "clang-tidy-22",

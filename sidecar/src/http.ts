@@ -17,6 +17,8 @@ export type HttpOptions = GuardedHttpOptions & {
   readonly status: () => NodeStatus;
   /** Tells whether the node's gateway takes clients, or the node has no gateway. */
   readonly serves: () => boolean;
+  /** Is called for each request of /gateway, which only load balancers make. */
+  readonly probed: () => void;
   /** Tells whether the node's twin has taken its place. */
   readonly hasRetired?: () => boolean;
   readonly metrics: (accepted: MetricsFormat) => Promise<{ type: string; body: string }>;
@@ -25,6 +27,7 @@ export type HttpOptions = GuardedHttpOptions & {
 export function startHttp({
   status,
   serves,
+  probed,
   hasRetired,
   metrics,
   ...options
@@ -62,7 +65,10 @@ export function startHttp({
           admits(now) &&
           (now.sleep !== undefined || leadsWithQuorum(now) || follows(now) || hasRetired?.() === true),
       ),
-      "/gateway": check(admits),
+      "/gateway": check((now) => {
+        probed();
+        return admits(now);
+      }),
       ...options.routes,
       "/status": { answer: () => jsonAnswer(statusJson(status())) },
       "/metrics": { answer: (_known, _body, accept) => metrics(acceptedMetricsFormat(accept)) },

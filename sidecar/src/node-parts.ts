@@ -22,6 +22,7 @@ import { SettingsOnTrial } from "./cluster/cluster-settings.ts";
 import { Membership } from "./cluster/membership.ts";
 import { Opening, openingSql } from "./cluster/opening.ts";
 import { RecordStore } from "./cluster/record-store.ts";
+import { Drain } from "./drain.ts";
 import { ExtensionUpdater } from "./extensions/extension-updater.ts";
 import { NodeHistory } from "./history/node-history.ts";
 import { Sampler } from "./history/sampler.ts";
@@ -244,6 +245,7 @@ async function loadCore(
   const settings = new SettingsOnTrial(() => recordStore.record);
   const bundles: NodeBundles = new NodeBundles({ config, settings, recordStore, node: () => node });
   const held = new HeldSlots({ config, paths, status, peers: () => recordStore.peers, logger });
+  const drain = new Drain();
   const backup = prepareBackups(config, { paths, owner, logger });
   const node: SidecarNode = await SidecarNode.load({
     config,
@@ -257,7 +259,7 @@ async function loadCore(
     ...(backup === undefined ? {} : { backup }),
     slots: () => held.names,
     allSlots: () => held.all,
-    checks: () => bundles.withCheck(checks.list),
+    checks: () => drain.withCheck(bundles.withCheck(checks.list)),
     warnings: () => list.warnings(),
     job: () => list.job(),
     hold: () => inPlace.hold ?? removalWatch.hold ?? departure.hold,
@@ -293,6 +295,7 @@ async function loadCore(
     recordStore,
     removalWatch,
     departure,
+    drain,
     settings,
     bundles,
     held,

@@ -1,7 +1,7 @@
 /** The two ports of a sidecar: gRPC for coordinators, operators and other shards, and HTTP for probes and people. */
 
 import { connect } from "node:net";
-import { hostPort } from "@quorate/common";
+import { type HttpRoute, hostPort, jsonAnswer } from "@quorate/common";
 import { webDoor } from "@quorate/orchestrator/web-door.ts";
 import { serverCredentials, startSidecarServer } from "@quorate/proto";
 import { noGatewayMetrics } from "@quorate/proto/gateway-parent.ts";
@@ -16,6 +16,7 @@ import { metricsPage } from "./metrics-page.ts";
 import type { NodeContext } from "./node-context.ts";
 import type { Controls, NodeParts } from "./node-parts.ts";
 import { bindToNode } from "./process-host.ts";
+import { scrapeTargets } from "./scrape-targets.ts";
 import { sidecarHandlers } from "./service.ts";
 import { httpHostOf, listening } from "./take-node.ts";
 
@@ -100,7 +101,14 @@ export async function listenGrpc(context: NodeContext, parts: NodeParts, { resta
 
 export async function listenHttp(context: NodeContext, parts: NodeParts) {
   const { config, processHost, token, isMachine, logger } = context;
-  const { status, recordStore, membership, pooler, twin, registry } = parts;
+  const { status, recordStore, membership, pooler, twin, registry, shards, drain } = parts;
+  const targets: HttpRoute = {
+    // After an error Prometheus keeps its list, but an empty one would silence all alerts.
+    answer: () =>
+      recordStore.record.nodes.length === 0
+        ? { code: 503, type: "text/plain", body: "this node doesn't know the cluster's nodes yet\n" }
+        : jsonAnswer(`${JSON.stringify(scrapeTargets(config, recordStore.record, shards.others()))}\n`),
+  };
   const host = httpHostOf(config);
   context.freeHttpPort();
   const http = await listening(`${hostPort(host, config.ports.http)} (ports.http)`, () =>
@@ -111,9 +119,13 @@ export async function listenHttp(context: NodeContext, parts: NodeParts) {
       token,
       status,
       serves: () => pooler?.serves ?? true,
+      probed: () => drain.probed(),
       hasRetired: () => twin.hasRetired,
       routes: isMachine
-        ? joinRoutes({ config, recordStore, status, isFounding: () => membership.isFounding, logger })
+        ? {
+            ...joinRoutes({ config, recordStore, status, isFounding: () => membership.isFounding, logger }),
+            "/targets": targets,
+          }
         : {},
       page:
         isMachine && config.orchestrator?.web !== false

@@ -82,12 +82,17 @@ export async function serveNode(file: string, processHost: ProcessHost): Promise
 /** Ends the parts, and stops Postgres unless it is to outlive this sidecar. `why` is a signal's name, or "restart". */
 async function stopNode(
   { config }: NodeContext,
-  { node, recordStore, twin, list }: NodeParts,
+  { node, status, postgres, recordStore, twin, list, drain, pooler }: NodeParts,
   shutdown: AbortController,
   why: string,
 ): Promise<void> {
-  const partsEnded = list.end(why === "restart" ? "restart" : "stop");
   const leavesPostgres = why === "restart" || config.onTerminate === "leave";
+  if (!leavesPostgres && why !== "SIGUSR2") {
+    node.supervisor.startNoMore();
+    await drain.run(status, postgres);
+    pooler?.expectStop();
+  }
+  const partsEnded = list.end(why === "restart" ? "restart" : "stop");
   const twinStopped = leavesPostgres || twin.stop(why === "SIGUSR2" ? why : "SIGTERM");
   if (leavesPostgres || twin.hasRetired) {
     shutdown.abort();

@@ -235,11 +235,11 @@ export function addAccess(program: Command, certs: Command): void {
     .action(async (name, options) => {
       await run("secret", { ...options, name }, ({ value }) => console.log(value));
     });
-  const which = "app, monitor, monitoring (the token), replication or gateway";
+  const which = "a role (also as role:NAME), monitor, monitoring (the token), replication or gateway";
   clusterCommand(
     secret,
     "rotate",
-    "replace a secret with a new one; the old one keeps working until you retire it",
+    "replace a role's password or another secret; the old one keeps working until you retire it",
     "quorate secret rotate app",
   )
     .argument("<name>", which)
@@ -256,7 +256,7 @@ export function addAccess(program: Command, certs: Command): void {
     "stop accepting the old value of a rotated secret",
     "quorate secret retire app",
   )
-    .argument("<name>", "app, monitor, monitoring (the token), replication or gateway")
+    .argument("<name>", which)
     .addOption(jsonOption())
     .action(actionFor("secret retire", "name"));
   const groups = {
@@ -295,7 +295,7 @@ export function addAccess(program: Command, certs: Command): void {
     .action(actionFor("database fix-ctype", "name"));
   for (const [word, summary] of [
     ["create", "create a role that logs in with a password"],
-    ["password", "give a role a new password"],
+    ["password", "give a role a new password, and end the old one at once"],
   ] as const) {
     clusterCommand(groups.role, word, summary, `quorate role ${word} shop`)
       .argument("<name>", "the name of the role")

@@ -183,8 +183,9 @@ export class Pools implements PoolHost {
     if (options.leaders.view.suspended === true) {
       return undefined;
     }
-    if (nearest !== undefined && leader?.node === nearest) {
-      return undefined; // the leader is
+    // The leader is the nearest server then, but the read port promises a follower.
+    if (nearest !== undefined && leader?.node === nearest && !session.readOnly) {
+      return undefined;
     }
     const follower = chooseFollower(
       followers,

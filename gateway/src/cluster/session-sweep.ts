@@ -49,7 +49,7 @@ export class SessionSweep {
   }
 
   #look(session: Session, nowMs: number): void {
-    const { draining } = this.#clients.shared;
+    const { draining, config } = this.#clients.shared;
     const { branch, activity } = session;
     const { server } = branch;
     if (session.gone) {
@@ -59,7 +59,9 @@ export class SessionSweep {
       return;
     }
     const isFree = server === undefined && !this.#clients.listeners.isParked(branch);
-    if (draining && isFree && !session.phase.keeps && session.link.whole?.rests !== false) {
+    // Pinned clients never leave by themselves, and a node must not wait for them to stop.
+    const mayEnd = isFree || (config.home !== undefined && stateOf(session) === "idle");
+    if (draining && mayEnd && !session.phase.keeps && session.link.whole?.rests !== false) {
       session.fatal(wireError("FATAL", "57P01", "the gateway is shutting down"));
       return;
     }

@@ -58,6 +58,12 @@ export const methodOf = (line: string): string | undefined => methodField(fields
 export const asRejection = (line: string): string =>
   `${line.slice(0, methodField(fieldsOf(line) ?? [])?.at)}reject`;
 
+/** For hba.conf, where "trust" means that the extension checks the password. The line keeps its options. */
+export function asTrusted(line: string): string {
+  const at = methodField(fieldsOf(line) ?? [])?.at ?? line.length;
+  return line.slice(0, at) + line.slice(at).replace(/^[^\s#]+/, "trust");
+}
+
 /** Gateways log in by SCRAM, so such a line keeps their clients out if it has their address. */
 export const mayStopGateways = (line: string): boolean =>
   !["scram-sha-256", "md5"].includes(methodOf(line) ?? "") &&

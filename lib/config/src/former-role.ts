@@ -6,5 +6,5 @@
  */
 export const formerRoleOf = (role: string): string => `quorate_former_${role}`.slice(0, 63);
 
-/** A group without rights. The extension checks the passwords of its members. */
+/** A group without rights. The extension checks the passwords of its members, whichever roles they are. */
 export const rotatingGroupOf = (role: string): string => `quorate_rotating_${role}`.slice(0, 63);

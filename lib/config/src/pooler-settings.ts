@@ -2,8 +2,13 @@
 import { z } from "zod";
 import { gatewayConfigSchema } from "./gateway-config.ts";
 
-/** The default of `drainMs` is short for a node's gateway, because a sidecar that stops waits for it. */
+/** The default of `drainMs` is short for a node's gateway, because upgrades wait for it. */
 export const poolerDrainMs = 3_000;
+/**
+ * A node that stops alone waits this long for the transactions of its Postgres, and then for those of its gateway. With
+ * the handover and the stop of Postgres, that must fit the 120 s that systemd and Kubernetes give it.
+ */
+export const stopDrainMs = 20_000;
 
 const checked = gatewayConfigSchema
   .pick({

@@ -91,6 +91,8 @@ const description = z.object({
   growth: growthReportSchema.optional().catch(undefined),
   /** What its `shardsFile` lists, or else its record, if that has several. */
   shards: shardListSchema.optional(),
+  /** The load balancers from which its own gateway expects the PROXY protocol. */
+  proxyFrom: texts.optional(),
   /** Its own gateway listens, and serves sharded databases. */
   gatewayServesShards: z.boolean().optional(),
   /** On the leader of a shard: a prepared transaction has been left behind, and is not settled yet. */

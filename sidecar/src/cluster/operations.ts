@@ -17,6 +17,7 @@ import { searchLog } from "@quorate/common/log-search.ts";
 import { whyNotOpened } from "@quorate/common/postgres/newer-minor.ts";
 import { generationOf } from "@quorate/config/cluster-record.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
+import { formerRoleOf } from "@quorate/config/former-role.ts";
 import { sealedImportKey, sealImportSecret } from "@quorate/config/import-secrets.ts";
 import { runningJob } from "@quorate/config/jobs.ts";
 import { keyOf, newToken, tokenLifeMs } from "@quorate/config/joining.ts";
@@ -99,7 +100,9 @@ const factsSql = `select current_setting('server_version') as version,
   current_setting('quorate.sql_version', true) as sql,
   array(select name from pg_settings where pending_restart) as pending,
   array(select datname::text from pg_database where ${hasAsciiCtypeSql}
-    and not (datistemplate or datname = 'postgres' or pg_is_in_recovery()) order by 1) as ascii`;
+    and not (datistemplate or datname = 'postgres' or pg_is_in_recovery()) order by 1) as ascii,
+  array(select substr(rolname, length('${formerRoleOf("")}') + 1) from pg_roles
+    where starts_with(rolname, '${formerRoleOf("")}') and rolsuper and not pg_is_in_recovery() order by 1) as rotating`;
 
 /** `quorate node run` leaves the variable only where no other one guards against that. */
 const wouldFoundAgain = (): boolean => Boolean(process.env["QUORATE_INIT"]);
@@ -139,13 +142,12 @@ function describer({
         asking = undefined;
       });
     const late = new Promise<[]>((resolve) => setTimeout(resolve, describeMs, []).unref());
-    const [[{ version = null, sql = null, pending = [], ascii } = {}], [disk], workflows] = await Promise.all(
-      [
+    const [[{ version = null, sql = null, pending = [], ascii, rotating = [] } = {}], [disk], workflows] =
+      await Promise.all([
         Promise.race([asking, late]),
         Promise.race([measuring, late]),
         Promise.race([materializer.underWay(), late]),
-      ],
-    );
+      ]);
     // ALTER SYSTEM may name a lower limit than the log allows. No restart changes that.
     const adopted =
       (pending as string[]).length > 0 ? await node.tuning.adopted().catch((): string[] => []) : [];
@@ -178,6 +180,13 @@ function describer({
       warnings: [
         ...membership.warnings,
         ...suspender.warnings,
+        // The record tells of the roles whose passwords the nodes keep.
+        ...(rotating as string[])
+          .filter((role) => role !== config.app.user && role !== config.monitor?.user)
+          .map(
+            (role) =>
+              `the old password of the role ${JSON.stringify(role)} still works: end it with "quorate secret retire"`,
+          ),
         ...node.accessLines.warnings,
         ...certificateWarnings(config, recordStore.record, node.status().state === "leader"),
         ...warnings,
@@ -202,6 +211,7 @@ function describer({
       jobs: jobs.describe(),
       workflows,
       growth: growth.report,
+      proxyFrom: pooler?.settings.proxyFrom ?? [],
       gatewayServesShards: pooler?.servesShards,
       isSuspendedWithPoint: node.sleep.isSuspendedWithPoint,
     };

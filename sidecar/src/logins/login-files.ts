@@ -6,6 +6,7 @@
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { PostgresOwner } from "@quorate/common";
+import { asTrusted, methodOf } from "@quorate/config/access-lines.ts";
 import { readSecret } from "@quorate/config/config-file.ts";
 import { rotatingGroupOf } from "@quorate/config/former-role.ts";
 import { delegatePassword, delegateUser } from "@quorate/config/login-roles.ts";
@@ -21,6 +22,16 @@ import { controlUser, pgHba } from "../settings.ts";
 import { guardOf } from "./port-guard.ts";
 
 const usersOf = ({ app, monitor }: SidecarConfig): string[] => [app.user, ...(monitor ? [monitor.user] : [])];
+
+/** Only the extension accepts a role's old password during a rotation, so it takes over the check of such lines. */
+const checkedByExtension = (lines: string): string =>
+  lines.replace(/^.+$/gm, (line) => (methodOf(line) === "scram-sha-256" ? asTrusted(line) : line));
+
+/** For the roles in a rotation whose logins no earlier line has decided. */
+const rotatingLines = (config: SidecarConfig): string[] =>
+  [...pgHba(config).matchAll(/^(host\w*) +all +all +(\S+) +scram-sha-256$/gm)].map(
+    ([, type, address]) => `${type} all +${rotatingGroupOf(config.app.user)} ${address} trust`,
+  );
 
 /** The operator's lines for pg_hba.conf. They are kept apart, because hba.conf is written before the record is read. */
 export const linesFileOf = ({ own }: NodePaths): string => join(own, "hba-lines.conf");
@@ -56,8 +67,9 @@ export function ownHba(config: SidecarConfig, lines = "", guard?: Guard): string
     '# Written by the sidecar. For each "trust" here, the extension demands a password by SCRAM.',
     ...own,
     ...(lines === "" ? [] : [...guarded(usersOf(config)), ...guarded(["/^quorate_"])]),
-    ...(lines === "" ? [] : [`host all ${checked} all reject`, '# From "quorate login rules":', lines]),
+    ...(lines === "" ? [] : [`host all ${checked} all reject`, '# From "quorate login rules":', checkedByExtension(lines)]),
     ...(guard ? ['# From "gateway.access":', "host replication all all reject", ...guarded()] : []),
+    ...(lines === "" || guard ? [] : rotatingLines(config)),
     "include ../../data/pg_hba.conf",
     "",
   ].join("\n");

@@ -26,7 +26,7 @@ import type { ClusterRecord, RecordedNode } from "@quorate/config/cluster-record
 import { tracingSchema } from "@quorate/config/gateway-config.ts";
 import { gatewayOf, type RecordedSection } from "@quorate/config/gateway-section.ts";
 import { bindPasswordFile, gatewayLogins } from "@quorate/config/logins-config.ts";
-import { type PoolerSettings, poolerDrainMs } from "@quorate/config/pooler-settings.ts";
+import { type PoolerSettings, poolerDrainMs, stopDrainMs } from "@quorate/config/pooler-settings.ts";
 import { jwksUrlOf, type RestSecrets, restConfigSchema, restFiles } from "@quorate/config/rest-config.ts";
 import type { ShardPlace } from "@quorate/config/shard-list.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -54,7 +54,8 @@ import { type SlowTakeover, slowTakeoverOf } from "./slow-takeover.ts";
 
 export const gatewayMain: string = fileURLToPath(import.meta.resolve("@quorate/gateway/main.ts"));
 const metricsTimeoutMs = 1_000;
-const stopTimeoutMs = 6_000;
+/** A gateway that still runs this long after its clients' time is killed. */
+const exitMs = 3_000;
 const pollIntervalMs = 1_000;
 
 export type PoolerOptions = {
@@ -99,6 +100,7 @@ export class Pooler implements Part {
   readonly #ticker = new Ticker(pollIntervalMs, () => this.#reconfigure());
   #endTlsWatch: (() => void) | undefined;
   #isStopped = false;
+  #stopDrainMs: number | undefined;
   #complained = "";
   #sidecars: readonly SidecarAddress[];
   #upgrade: GatewayConfigInput["upgrade"];
@@ -244,6 +246,7 @@ export class Pooler implements Part {
       ...(shown &&
         own.tls && { tls: { ...own.tls, certFile: poolerFiles.shown, keyFile: poolerFiles.shown } }),
       ...(this.#slowTakeover && { drainMs: this.#slowTakeover.drainMs }),
+      ...(this.#stopDrainMs && { drainMs: this.#stopDrainMs }),
       upgrade: this.#upgrade,
       shards: others && gatewayShardsOf(others),
       rest,
@@ -379,6 +382,14 @@ export class Pooler implements Part {
     });
   }
 
+  /** The rest of the cluster continues, so the coming stop gives open transactions the time to finish. */
+  expectStop(): void {
+    this.#stopDrainMs = stopDrainMs;
+    if (this.release !== undefined) {
+      this.#reconfigure();
+    }
+  }
+
   /** Stops the gateway without the time that its clients usually get. A second signal tells it to end them at once. */
   async stopAtOnce(): Promise<void> {
     const { pid } = this;
@@ -394,7 +405,7 @@ export class Pooler implements Part {
     this.#listening = undefined;
     void this.#ticker.stop();
     this.#endTlsWatch?.();
-    await this.#child.stop(stopTimeoutMs);
+    await this.#child.stop((this.#stopDrainMs ?? poolerDrainMs) + exitMs);
     if (this.#earlierPid !== undefined) {
       // The gateway of an earlier sidecar would have nobody who stops it.
       await killLeftover(this.#files.at("pid"), this.#files.at("config"), () => undefined);

@@ -91,6 +91,16 @@ t.test("the own roles are decided before an operator's lines", async (t) => {
   t.notMatch(ownHba(config), /"app"/, "control");
 });
 
+t.test("a role's old password counts under an operator's lines, but doesn't get past them", async (t) => {
+  const lines = ["host all ada all reject", 'hostssl all bob all "scram-sha-256" clientcert=verify-ca'];
+  t.same(ownHba(config, lines.join("\n")).split("\n").slice(-5, -1), [
+    "host all ada all reject",
+    "hostssl all bob all trust clientcert=verify-ca",
+    "host all +quorate_rotating_app all trust",
+    "include ../../data/pg_hba.conf",
+  ]);
+});
+
 t.test("a method that Postgres lacks refuses its users, not the start", async (t) => {
   const lines = ["host all a all ldap ldapserver=x", "host all b all pam", "host all c all md5"];
   t.same(forBuild(lines, "'--with-pam'"), ["host all a all reject", ...lines.slice(1)]);

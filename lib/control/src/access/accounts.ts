@@ -16,6 +16,7 @@ import { everyShard, listedShards, openShards } from "../deployment/shard-set.ts
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { afterResult, reporter, say, shellWord, warn } from "../report.ts";
+import { dropFormerSql, oldSessionsFail } from "./former-roles.ts";
 
 const withShards = () => import("../shards/accounts.ts");
 
@@ -115,7 +116,7 @@ export async function setPassword(
   // Home comes last, so the same command can finish an interrupted one.
   for (const [at, shard] of [...shards.entries()].reverse()) {
     const change = exists[at] === true ? `alter role ${role}` : `create role ${role} login`;
-    await onLeader(shard, `${change} password '${verifier}'`);
+    await onLeader(shard, `${dropFormerSql(name, cluster.file.app.user)}; ${change} password '${verifier}'`);
   }
   const method = found[0]?.[0]?.["method"];
   if (method) {
@@ -133,7 +134,10 @@ export async function setRole(
   options: { passwordFile?: string },
 ) {
   const { passwordFile: file } = options;
-  const own = { [cluster.file.app.user]: "app", quorate_monitor: "monitor" };
+  const own: Record<string, "app" | "monitor"> = {
+    [cluster.file.app.user]: "app",
+    quorate_monitor: "monitor",
+  };
   const secret = how === "alter" && Object.hasOwn(own, name) ? own[name] : undefined;
   if (secret === undefined && (/^(postgres$|quorate_)/.test(name) || name === cluster.file.app.user)) {
     const todo = how === "create" ? "choose another name" : 'see "quorate secret rotate --help"';
@@ -152,6 +156,9 @@ export async function setRole(
     text: `${how === "create" ? `made the role ${name} with` : `the role ${name} has`} a new password`,
     ...(file === undefined && { secret: `. It is shown only now: ${password}` }),
   });
+  if (how === "alter") {
+    say(`${oldSessionsFail} Next time, "quorate secret rotate" avoids that.`);
+  }
   return { role: name, ...(file === undefined && { password }) };
 }
 

@@ -7,18 +7,18 @@ import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isPassword, passwordRule, readPasswordFile } from "@quorate/common";
 import { localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
-import { formerRoleOf, rotatingGroupOf } from "@quorate/config/former-role.ts";
+import { formerRoleOf } from "@quorate/config/former-role.ts";
 import { type Rotatable, rotatable } from "@quorate/config/secret-rotation.ts";
 import { readVerifier, scramVerifier } from "@quorate/wire/scram.ts";
 import pg from "pg";
-import type { Deployment } from "../deployment/deployment.ts";
+import type { Deployment, Shard } from "../deployment/deployment.ts";
 import type { Provider } from "../deployment/provider.ts";
 import { everyShard } from "../deployment/shard-set.ts";
 import { withSocketOf } from "../deployment/superuser.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { betweenSteps } from "../interrupt.ts";
-import { say } from "../report.ts";
-import { dropFormerSql } from "./former-roles.ts";
+import { reporter, say, shellWord } from "../report.ts";
+import { dropFormerSql, keepFormerSql, oldSessionsFail } from "./former-roles.ts";
 import { SharedSecret, withLeader } from "./spread-secret.ts";
 
 export type RotateOptions = {
@@ -45,18 +45,23 @@ const whoNeeds = ({ commands }: Provider): Readonly<Record<Rotatable, string>> =
   replication: "",
 });
 
-function checked({ provider }: Deployment, word: string): Rotatable {
-  const name = rotatable.find((each) => each === (word === "token" ? "monitoring" : word));
-  if (name === undefined) {
-    throw bad(
-      Object.hasOwn(whyNot, word)
-        ? `${whyNot[word]}`
-        : `there is no secret "${word}": use one of ${rotatable.join(", ")}`,
-    );
+/** Returns undefined if the word stands for a role whose password the nodes don't keep. */
+function secretOf(home: Deployment, word: string): Rotatable | undefined {
+  const name = rotatable.find(
+    (each) => each === (word === "token" ? "monitoring" : word) || roleOf(home, each) === roleIn(word),
+  );
+  if (name !== undefined) {
+    home.provider.checkRotation?.(name);
+  } else if (Object.hasOwn(whyNot, word)) {
+    throw bad(`${whyNot[word]}`);
+  } else if (/^(postgres$|quorate_)/.test(roleIn(word))) {
+    throw bad(`${roleIn(word)} is one of the cluster's own roles: use one of ${rotatable.join(", ")}`);
   }
-  provider.checkRotation?.(name);
   return name;
 }
+
+/** The prefix is for a role that has the name of a secret. */
+const roleIn = (word: string): string => word.replace(/^role:/, "");
 
 /** Home comes first. */
 async function openAll(home: Deployment, name: Rotatable): Promise<[SharedSecret, ...SharedSecret[]]> {
@@ -68,42 +73,53 @@ async function openAll(home: Deployment, name: Rotatable): Promise<[SharedSecret
 const roleOf = ({ file }: Deployment, name: Rotatable): string | undefined =>
   ({ app: file.app.user, monitor: "quorate_monitor" })[name as string];
 
-function run({ cluster }: SharedSecret, sql: string): ReturnType<typeof localQuery> {
+function run(cluster: Shard, sql: string): ReturnType<typeof localQuery> {
   const options = `${ownSession} -c log_min_error_statement=panic -c log_statement=none`;
   return withLeader(cluster, (leader) =>
     withSocketOf(leader, (server) => localQuery(server, sql, { applicationName: "quorate", options })),
   );
 }
 
-async function verifierOf(home: SharedSecret, role: string): Promise<string> {
+async function verifierOf(home: Shard, role: string): Promise<string | undefined> {
   const [row] = await run(
     home,
     `select rolpassword from pg_authid where rolname = ${pg.escapeLiteral(role)}`,
   );
-  if (row === undefined) {
-    throw cliErrors.error(
-      "refused",
-      `the role ${role} does not exist: make it with CREATE ROLE ${role} LOGIN`,
-    );
-  }
-  return String(row["rolpassword"] ?? "");
+  return row && String(row["rolpassword"] ?? "");
 }
 
 /** SCRAM names the salt before a client shows which password it has, so both passwords need the same one. */
-async function addPassword(all: readonly SharedSecret[], role: string, old: string, password: string) {
+function verifierLike(old: string, password: string): string {
   const parsed = readVerifier(old);
-  const fresh = scramVerifier(password, parsed?.salt, parsed?.iterations);
-  const [name, former, group] = [role, formerRoleOf(role), rotatingGroupOf(role)].map(pg.escapeIdentifier);
-  const keepOld = `create role ${former} superuser nologin password ${pg.escapeLiteral(old)} valid until '-infinity';
-    create role ${group}; grant ${group} to ${name} with inherit false, set false;`;
-  for (const each of fresh === old ? [] : all.toReversed()) {
+  return scramVerifier(password, parsed?.salt, parsed?.iterations);
+}
+
+/** Home comes last, so its catalog still has the old password if the command is interrupted. */
+async function addPassword(
+  shards: readonly Shard[],
+  role: string,
+  old: string,
+  password: string,
+): Promise<void> {
+  const fresh = verifierLike(old, password);
+  for (const shard of fresh === old ? [] : shards.toReversed()) {
+    const { user } = shard.file.app;
+    const keepOld = readVerifier(old) ? keepFormerSql(role, user, old) : "";
     await run(
-      each,
-      `${dropFormerSql(role)}; ${parsed ? keepOld : ""} alter role ${name} password '${fresh}'`,
+      shard,
+      `${dropFormerSql(role, user)}; ${keepOld}; alter role ${pg.escapeIdentifier(role)} password '${fresh}'`,
     );
     betweenSteps();
   }
 }
+
+async function dropPassword(shards: readonly Shard[], role: string): Promise<void> {
+  for (const shard of shards.toReversed()) {
+    await run(shard, dropFormerSql(role, shard.file.app.user));
+  }
+}
+
+const shardsOf = (all: readonly SharedSecret[]): Shard[] => all.map(({ cluster }) => cluster);
 
 async function switchTo(
   all: [SharedSecret, ...SharedSecret[]],
@@ -112,11 +128,17 @@ async function switchTo(
 ): Promise<void> {
   const [home] = all;
   const role = roleOf(home.cluster, name);
-  const old = role === undefined ? "" : await verifierOf(home, role);
+  const old = role === undefined ? "" : await verifierOf(home.cluster, role);
+  if (old === undefined) {
+    throw cliErrors.error(
+      "refused",
+      `the role ${role} does not exist: make it with CREATE ROLE ${role} LOGIN`,
+    );
+  }
   for (const each of all.filter(({ state }) => state.value !== next)) {
     await each.change({ ...each.state, next });
   }
-  await (role && addPassword(all, role, old, next));
+  await (role && addPassword(shardsOf(all), role, old, next));
   // Home is last, so its state says whether the command was interrupted.
   for (const each of all.toReversed()) {
     const { value, former } = each.state;
@@ -129,8 +151,8 @@ async function dropOld(all: [SharedSecret, ...SharedSecret[]], name: Rotatable):
   if (name === "gateway") {
     await sleep(gatewaysReadMs);
   }
+  await (role && dropPassword(shardsOf(all), role));
   for (const each of all.toReversed()) {
-    await (role && run(each, dropFormerSql(role)));
     await each.change({ value: each.state.value });
   }
 }
@@ -145,13 +167,72 @@ function tellOfAbsent(all: readonly SharedSecret[]): string[] {
   return away;
 }
 
-/** Returns the new value, and whether the old one still counts. */
-export async function rotateSecret(home: Deployment, word: string, { passwordFile, now }: RotateOptions) {
-  const name = checked(home, word);
+function givenPassword({ passwordFile }: RotateOptions): string | undefined {
   const given = passwordFile === undefined ? undefined : readPasswordFile(passwordFile);
   if (given !== undefined && !isPassword(given)) {
     throw bad(`the password ${passwordRule}`);
   }
+  return given;
+}
+
+const stillRotating = (word: string): Error =>
+  cliErrors.error(
+    "refused",
+    `the secret ${word} was rotated, and its old value still works: run "quorate secret retire ${shellWord(word)}" first, or add --now`,
+  );
+
+const unknown = (word: string): Error =>
+  bad(
+    `there is no secret or role "${word}": use a name from "quorate role list", or one of ${rotatable.join(", ")}`,
+  );
+
+/** Why the role can't have two passwords. */
+async function whyNoOverlap(home: Shard, role: string, old: string): Promise<string | undefined> {
+  if (Buffer.byteLength(formerRoleOf("") + role) > 63) {
+    return `its name has more than ${63 - formerRoleOf("").length} bytes`;
+  }
+  const md5Lines = await run(home, "select from pg_hba_file_rules where auth_method = 'md5'");
+  return old.startsWith("md5") || md5Lines.length > 0
+    ? 'its password, or a line of "quorate login rules", uses md5 instead of scram-sha-256'
+    : undefined;
+}
+
+/** The cluster has only the verifiers of this role, so a generated password can be shown only once. */
+async function rotateRole(home: Deployment, word: string, options: RotateOptions) {
+  const [role, given] = [roleIn(word), givenPassword(options)];
+  const shards = await everyShard(home);
+  const old = await verifierOf(home, role);
+  if (old === undefined) {
+    throw unknown(word);
+  }
+  const password = given ?? randomBytes(24).toString("base64url");
+  const hasFormer = async (): Promise<boolean> => (await verifierOf(home, formerRoleOf(role))) !== undefined;
+  if (options.now !== true && verifierLike(old, password) !== old) {
+    const why = await whyNoOverlap(home, role, old);
+    if (why !== undefined) {
+      throw cliErrors.error(
+        "refused",
+        `the role ${role} can't keep its old password, because ${why}: change that, or add --now`,
+      );
+    }
+    if (await hasFormer()) {
+      throw stillRotating(word);
+    }
+  }
+  // It is shown first, so that an interruption can't leave the role with a password that nobody has seen.
+  await reporter().event({
+    kind: "progress",
+    text: `giving the role ${role} a new password`,
+    ...(given === undefined && { secret: `. It is shown only now: ${password}` }),
+  });
+  await addPassword(shards, role, old, password);
+  await (options.now === true && dropPassword(shards, role));
+  return { name: word, oldWorks: await hasFormer(), away: [], ...(given === undefined && { password }) };
+}
+
+/** Returns the new value, and whether the old one still counts. */
+export async function rotateSecret(home: Deployment, name: Rotatable, options: RotateOptions) {
+  const [given, { now }] = [givenPassword(options), options];
   if (given !== undefined && roleOf(home, name) === undefined && !/^[!-~]{16,}$/.test(given)) {
     throw bad(`the secret ${name} needs at least 16 characters of ASCII, without spaces`);
   }
@@ -160,10 +241,7 @@ export async function rotateSecret(home: Deployment, word: string, { passwordFil
   // Only nodes use the password of replication.
   const keepsOld = now !== true && name !== "replication";
   if (keepsOld && begun === undefined && former !== undefined && given !== present && !all[0].isAnnounced) {
-    throw cliErrors.error(
-      "refused",
-      `the secret ${name} was rotated, and its old value still works: run "quorate secret retire ${name}" first, or add --now`,
-    );
+    throw stillRotating(name);
   }
   if (begun !== undefined) {
     say("finishing the rotation that was interrupted");
@@ -179,20 +257,41 @@ export async function rotateSecret(home: Deployment, word: string, { passwordFil
   return { name, value, oldWorks: all[0].state.former !== undefined, away: tellOfAbsent(all) };
 }
 
-export async function rotate(home: Deployment, word: string, options: RotateOptions) {
-  const { name, oldWorks, away } = await rotateSecret(home, word, options);
-  const advice = whoNeeds(home.provider)[name];
-  say(`The secret ${name} is new. ${advice}`.trimEnd());
-  say(
-    oldWorks
-      ? `The old one works until you run "quorate secret retire ${name}".`
-      : "The old one no longer works.",
-  );
-  return { name, oldWorks, away };
+/** Nodes and gateways log in again by themselves, and a token has no sessions. */
+function tellOfSessions(home: Deployment, name: Rotatable | undefined): void {
+  if (name === undefined || roleOf(home, name) !== undefined) {
+    say(oldSessionsFail);
+  }
 }
 
-export async function retire(home: Deployment, word: string) {
-  const name = checked(home, word);
+export async function rotate(home: Deployment, word: string, options: RotateOptions) {
+  const name = secretOf(home, word);
+  const result =
+    name === undefined
+      ? await rotateRole(home, word, options)
+      : await rotateSecret(home, name, options).then(({ value: _, ...rest }) => rest);
+  const advice = name === undefined ? "Give applications the new one." : whoNeeds(home.provider)[name];
+  say(`The secret ${result.name} is new. ${advice}`.trimEnd());
+  if (result.oldWorks) {
+    say(`The old one works until you run "quorate secret retire ${shellWord(result.name)}".`);
+  } else {
+    say("The old one no longer works.");
+    tellOfSessions(home, name);
+  }
+  return result;
+}
+
+/** A role that was dropped during its rotation can still be retired. */
+async function retireRole(home: Deployment, word: string): Promise<string[]> {
+  const role = roleIn(word);
+  if (((await verifierOf(home, role)) ?? (await verifierOf(home, formerRoleOf(role)))) === undefined) {
+    throw unknown(word);
+  }
+  await dropPassword(await everyShard(home), role);
+  return [];
+}
+
+async function retireSecret(home: Deployment, name: Rotatable): Promise<string[]> {
   const all = await openAll(home, name);
   if (all.some(({ state }) => state.next !== undefined)) {
     throw cliErrors.error(
@@ -201,6 +300,13 @@ export async function retire(home: Deployment, word: string) {
     );
   }
   await dropOld(all, name);
-  say(`Only the newest secret ${name} works now. Connections that are open stay so.`);
-  return { name, oldWorks: false, away: tellOfAbsent(all) };
+  return tellOfAbsent(all);
+}
+
+export async function retire(home: Deployment, word: string) {
+  const name = secretOf(home, word);
+  const away = await (name === undefined ? retireRole(home, word) : retireSecret(home, name));
+  say(`Only the newest secret ${name ?? word} works now.`);
+  tellOfSessions(home, name);
+  return { name: name ?? word, oldWorks: false, away };
 }

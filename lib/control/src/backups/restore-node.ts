@@ -262,7 +262,7 @@ async function becomeOther(
   const logins = [app, replication, monitor, gateway].filter((each) => each !== undefined);
   // The role of applications may have been renamed or dropped.
   for (const { user, passwordFile } of logins.filter((each) => roles.includes(each.user))) {
-    await client.query(dropFormerSql(user));
+    await client.query(dropFormerSql(user, app.user));
     await client.query(
       `alter role ${pg.escapeIdentifier(user)} password '${scramVerifier(readSecret(passwordFile, user))}'`,
     );

@@ -40,9 +40,12 @@ const setRole = (how: "create" | "alter") =>
 export const rows = {
   url: row({
     scope: "either",
-    input: { ...node, all: flag, allGateways: flag },
+    input: { ...node, all: flag, allGateways: flag, haproxy: flag },
     requires: [byFleetUrl],
-    run: async (cluster, input, target) => (await connect()).url(cluster, { ...target, ...input }),
+    run: async (cluster, input, target) =>
+      input.haproxy === true
+        ? { haproxy: await (await import("../access/haproxy.ts")).haproxyOf(cluster) }
+        : (await connect()).url(cluster, { ...target, ...input }),
   }),
   /** It takes over the input and output of this process. */
   psql: row({
