@@ -190,7 +190,11 @@ for (const role of ["leader", "follower"]) {
 await t.test("gateways that trust the balancer get the PROXY protocol", async (test) => {
   await run("cluster", "set", `gateway.proxyFrom=${JSON.stringify([cluster.net.address("host")])}`);
   for (const { host } of cluster.open.file.nodes) {
-    const wantsHeader = () => ask(at(5432, { host, ssl: false })).then(() => false, (error) => /PROXY/.test(String(error)));
+    const wantsHeader = () =>
+      ask(at(5432, { host, ssl: false })).then(
+        () => false,
+        (error) => /PROXY/.test(String(error)),
+      );
     await poll(wantsHeader, { what: `${host} to demand the header`, timeoutMs: 120_000, intervalMs: 500 });
   }
   const { writes, reads } = await startHaproxy(test);

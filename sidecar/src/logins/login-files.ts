@@ -67,7 +67,9 @@ export function ownHba(config: SidecarConfig, lines = "", guard?: Guard): string
     '# Written by the sidecar. For each "trust" here, the extension demands a password by SCRAM.',
     ...own,
     ...(lines === "" ? [] : [...guarded(usersOf(config)), ...guarded(["/^quorate_"])]),
-    ...(lines === "" ? [] : [`host all ${checked} all reject`, '# From "quorate login rules":', checkedByExtension(lines)]),
+    ...(lines === ""
+      ? []
+      : [`host all ${checked} all reject`, '# From "quorate login rules":', checkedByExtension(lines)]),
     ...(guard ? ['# From "gateway.access":', "host replication all all reject", ...guarded()] : []),
     ...(lines === "" || guard ? [] : rotatingLines(config)),
     "include ../../data/pg_hba.conf",

@@ -14,7 +14,10 @@ export function haproxyText(
   const servers = (port: "pooler" | "poolerRead", health: (node: (typeof nodes)[number]) => string): string =>
     nodes
       .filter(({ ports }) => ports[port] !== undefined)
-      .map((node) => `    server ${node.id} ${hostPort(node.host, node.ports[port] ?? 0)} tcp-ut 10s ${health(node)}`)
+      .map(
+        (node) =>
+          `    server ${node.id} ${hostPort(node.host, node.ports[port] ?? 0)} tcp-ut 10s ${health(node)}`,
+      )
       .join("\n");
   const { pooler, poolerRead } = portsFrom(defaultPort);
   const proxy =
