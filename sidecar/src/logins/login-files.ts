@@ -25,13 +25,18 @@ const usersOf = ({ app, monitor }: SidecarConfig): string[] => [app.user, ...(mo
 
 /** Only the extension accepts a role's old password during a rotation, so it takes over the check of such lines. */
 const checkedByExtension = (lines: string): string =>
-  lines.replace(/^.+$/gm, (line) => (methodOf(line) === "scram-sha-256" ? asTrusted(line) : line));
+  lines
+    .split("\n")
+    .map((line) => (methodOf(line) === "scram-sha-256" ? asTrusted(line) : line))
+    .join("\n");
 
 /** For the roles in a rotation whose logins no earlier line has decided. */
 const rotatingLines = (config: SidecarConfig): string[] =>
-  [...pgHba(config).matchAll(/^(host\w*) +all +all +(\S+) +scram-sha-256$/gm)].map(
-    ([, type, address]) => `${type} all +${rotatingGroupOf(config.app.user)} ${address} trust`,
-  );
+  pgHba(config)
+    .split("\n")
+    .map((line) => line.split(/ +/))
+    .filter(([type, database, user]) => type !== "local" && database === "all" && user === "all")
+    .map(([type, , , address]) => `${type} all +${rotatingGroupOf(config.app.user)} ${address} trust`);
 
 /** The operator's lines for pg_hba.conf. They are kept apart, because hba.conf is written before the record is read. */
 export const linesFileOf = ({ own }: NodePaths): string => join(own, "hba-lines.conf");
