@@ -2,6 +2,7 @@
 import { messageOf } from "@quorate/common";
 import { loginSections } from "@quorate/config/logins-config.ts";
 import { checkLocaleOnNodes, createDatabase, setPassword } from "../access/accounts.ts";
+import { oldSessionsFail } from "../access/former-roles.ts";
 import { storeLogins } from "../access/logins.ts";
 import { checkOnNodes } from "../access/spread-logins.ts";
 import { trySettings } from "../access/try-logins.ts";
@@ -202,7 +203,7 @@ function single(scene: Scene, change: Change): Omit<Step, "changes"> {
       return {
         run: () =>
           setPassword(home, "alter", name, file.secrets.passwords.get(name)).then(() =>
-            say(`the role ${name} has a new password`),
+            say(`the role ${name} has a new password. ${oldSessionsFail}`),
           ),
       };
     case "database": {
