@@ -1,7 +1,7 @@
 /** The gateways' settings and the public names belong to the cluster, and one list of rules guards every port. */
 
 import { X509Certificate } from "node:crypto";
-import { writeFileSync } from "node:fs";
+import { existsSync, writeFileSync } from "node:fs";
 import { Socket } from "node:net";
 import path from "node:path";
 import { certify, messageOf, newAuthority, newKey, run } from "@quorate/common";
@@ -78,6 +78,7 @@ await t.test("one command changes every port of every node, without a restart", 
   }
   t.match(await on.done(1, change), /has these settings already/);
   t.match(await on.done(1, "cluster settings"), /gateway.pool.size = 7\nnames = db.example.com/);
+  t.has(JSON.parse(await on.done(1, "cluster settings --json")), { "gateway.pool.size": 7 });
 
   const gateway = on.text(2, "pooler/gateway.pid");
   await on.done(1, "cluster set gateway.workers=2 names=sql.example.com");
@@ -119,6 +120,7 @@ await t.test("clients see the company's certificate, and the cluster's programs 
   t.equal((await run(psql, [url, "-Atc", "select 42"])).stdout.trim(), "42");
   await on.done(1, "cluster set --unset certificate");
   await on.until("the node's certificate", () => verifies().then(() => false, Boolean));
+  t.notOk(existsSync(on.file(2, "pooler/shown.pem")), "its key is gone");
 });
 
 await t.test("an operator's lines are exceptions, but not for the built-in role", async (t) => {
@@ -136,11 +138,12 @@ await t.test("an edit of sidecar.json counts on its machine until the cluster re
   await on.powerOff(2);
   const edited = {
     ...JSON.parse(on.text(2, "sidecar.json")),
-    pooler: { access: [{ user: "bob", action: "allow" }] },
+    pooler: { access: [{ user: ["bob", "intern"], action: "allow" }] },
   };
   writeFileSync(on.file(2, "sidecar.json"), JSON.stringify(edited));
   on.boot(2);
   await becomes(2, "bob", street, /^in$/);
+  await becomes(2, "intern", street, /^in$/); // only this machine's list has that role
   t.match(await onBothPorts(2, "ada", office), [refused, refused]);
   t.match(await onBothPorts(1, "bob", street), [refused, refused], "the other machine admits no more");
   t.match((await on.run(1, "doctor")).stdout, /n2.*pooler.access in its sidecar.json differs/);

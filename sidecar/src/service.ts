@@ -191,12 +191,17 @@ export function sidecarHandlers(
 
     watch(request, subscription) {
       const { peer = "", signal } = subscription;
-      if (request.watcher.startsWith("gateway") && node.accessLines.guard.noteGateway(peer, signal)) {
-        node
-          .loadSettings()
-          .catch((error: unknown) => node.logger.warn({ err: error }, "can't admit a gateway"));
+      if (!request.watcher.startsWith("gateway")) {
+        node.watchers.add(request, subscription);
+        return;
       }
-      node.watchers.add(request, subscription);
+      const load = (): Promise<void> =>
+        node.loadSettings().catch((err: unknown) => node.logger.warn({ err }, "can't admit a gateway"));
+      void node.accessLines.guard.admitGateway(peer, signal, load).then(() => {
+        if (!signal.aborted) {
+          node.watchers.add(request, subscription);
+        }
+      });
     },
     answer: (request) => node.watchers.answered(request),
   };

@@ -132,7 +132,7 @@ export class AdminSession implements LinkOwner {
         const hint =
           this.#worker.config.home === undefined
             ? "Log in as a role in admin.users. To add one, edit the gateway's configuration and send it SIGHUP."
-            : "Log in as a role in admin.users. To add one, set pooler.admin in the node's sidecar.json, and restart the node's service.";
+            : 'Log in as a role in admin.users. To add one, run "quorate cluster set gateway.admin.users=…".';
         this.#send(
           errorBytes(
             wireError("ERROR", "42501", "this user may only use SHOW, and not SHOW CONFIG", { hint }),

@@ -164,6 +164,8 @@ export const clusterRecordSchema = z.looseObject({
   certificate: z.looseObject({ cert: z.string(), sealedKey: z.string() }).optional(),
   /** By machine and key, digests of the values in its sidecar.json that no longer count (gateway-section.ts). */
   takenFromFiles: z.record(z.string(), z.record(z.string(), z.string())).optional(),
+  /** By machine, the values in its sidecar.json that still count, because the machines haven't agreed on them. */
+  onMachines: z.record(z.string(), z.record(z.string(), z.unknown())).optional(),
   /** For the nodes' own gateways. Without settings REST is off. */
   rest: z.looseObject({ settings: restSettingsSchema, sealed: z.string().optional() }).optional(),
   /** The same for traces. */

@@ -32,7 +32,7 @@ import {
 } from "./backup-config.ts";
 import type { ClusterRecord } from "./cluster-record.ts";
 import { labelSchema, readSecret, sqlNameSchema } from "./config-file.ts";
-import { namesOf, type RecordedSection } from "./gateway-section.ts";
+import { gatewayFileOf, namesOf, type RecordedSection, settingsForNew } from "./gateway-section.ts";
 import { localeSchema } from "./locale.ts";
 import { majorOfNode } from "./majors.ts";
 import { nodePaths } from "./node-paths.ts";
@@ -151,7 +151,7 @@ export function authorityOf({ dir }: SidecarConfig): Authority {
   return settled({ cert: read(secretFiles.authority), key: read(secretFiles.authorityKey) });
 }
 
-export function sharedOf(config: SidecarConfig, { gateway }: RecordedSection = {}): Shared {
+export function sharedOf(config: SidecarConfig, record: RecordedSection): Shared {
   const { cluster, app, orchestrator } = config;
   const { cert, key } = authorityOf(config);
   const backup = config.backup && portableBackup(config.backup);
@@ -170,7 +170,7 @@ export function sharedOf(config: SidecarConfig, { gateway }: RecordedSection = {
     app: { user: app.user, database: app.database },
     ...backup,
     secrets,
-    pooler: gateway,
+    pooler: settingsForNew(record, gatewayFileOf(config, record)),
     orchestrator,
   };
 }

@@ -10,8 +10,8 @@ import { type AccessRule, linesOfRules, rulesOf } from "./stock-hba.ts";
 export type Guard = {
   /** As it was written. */
   readonly access: unknown;
-  /** The rules of the other gateways, if this node's own differ from them. Null: they have none. */
-  readonly othersAccess?: unknown;
+  /** The lists of other gateways that differ from it. Null stands for a gateway without rules. */
+  readonly othersAccess?: readonly unknown[];
   /** Addresses of other machines that run gateways. */
   readonly gateways: readonly string[];
   readonly needsTls: boolean;
@@ -42,7 +42,10 @@ function isNamed(name: string, user: string): boolean | undefined {
   if (name === "all" || name === user) {
     return true;
   }
-  return user.startsWith("/") || /^[+/]/.test(name) ? undefined : false;
+  if (user.startsWith("/") || name.startsWith("+")) {
+    return undefined;
+  }
+  return name.startsWith("/") && new RegExp(name.slice(1)).test(user);
 }
 
 /** Where a line can't say the same as a rule, it fits more clients if the action is `doubt`, and otherwise fewer. */
@@ -60,18 +63,27 @@ function fitted(rule: AccessRule, doubt: AccessRule["action"], only?: readonly s
 
 /** The lines decide every login of the roles in `only`, or of all roles. `method` is that of the lines that admit. */
 export function portLines(guard: Guard, method: string, only?: readonly string[]): string[] {
-  const { access, othersAccess, gateways, needsTls } = guard;
+  const { access, othersAccess = [], gateways, needsTls } = guard;
   const rules = rulesOf(access);
   const last: AccessRule[] = rulesOf([{ action: "reject" }]);
   const isForAllClients = ({ type, address }: AccessRule): boolean =>
     type === "host" && [address].flat().includes("all");
   const ofGateways =
-    othersAccess === undefined
+    othersAccess.length === 0
       ? rules.filter((rule) => rule.action === "allow" || isForAllClients(rule))
-      : [...rules, ...rulesOf(othersAccess)].filter(({ action }) => action === "allow");
+      : [...rules, ...othersAccess.flatMap(rulesOf)].filter(({ action }) => action === "allow");
   const from = (address: string[]): AccessRule[] =>
     [...ofGateways, ...last].flatMap((rule) => fitted({ ...rule, type: "host", address }, "allow", only));
-  const direct = [...rules, ...last].flatMap((rule) => fitted(rule, "reject", only));
+  // Only PostgreSQL knows a group's members. Its line may also hit roles outside `only` if no gateway admits them.
+  const staysAsWritten = (rule: AccessRule, at: number): boolean =>
+    othersAccess.length === 0 &&
+    isForAllClients(rule) &&
+    [rule.database].flat().every(isExpressible) &&
+    [rule.user].flat().every((name) => name.startsWith("+") && isExpressible(name)) &&
+    rules.slice(0, at + 1).every(({ action }) => action === "reject");
+  const direct = [...rules, ...last].flatMap((rule, at) =>
+    fitted(rule, "reject", staysAsWritten(rule, at) ? undefined : only),
+  );
   return [
     ...linesOfRules(from(["samehost"]), false, method),
     ...linesOfRules([...from(gateways.filter(isPlainAddress)), ...direct], needsTls, method),

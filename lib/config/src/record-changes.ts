@@ -14,7 +14,7 @@ export type RecordChange = {
 
 /** The nodes keep these for themselves. */
 const bookkeeping =
-  /^(version|format|jobs|missed|previousSettings|formerIds|takenFromFiles|growth\.memory|sleep\.sidecars|leadership\.(version|attempts)|backup\.revision)$/;
+  /^(version|format|jobs|missed|previousSettings|formerIds|takenFromFiles|onMachines|growth\.memory|sleep\.sidecars|leadership\.(version|attempts)|backup\.revision)$/;
 const secretName = /sealed|passw(or)?d|passphrase|secret(?!s$)|token|credential|keys?$|^(lines|headers)$/i;
 /** A key, a sealed value or a file in PEM. */
 const secretLooks = /[\w+/=]{32}|-----BEGIN/;

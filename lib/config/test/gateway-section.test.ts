@@ -4,7 +4,10 @@ import {
   gatewayFileOf,
   gatewayOf,
   namesOf,
+  onlyOwnMachine,
+  othersAccessOf,
   type RecordedSection,
+  settingsForNew,
   superseding,
   takingFiles,
 } from "../src/gateway-section.ts";
@@ -32,19 +35,36 @@ t.test("the record takes what all machines say, once", async (t) => {
   t.same(take(later, a, b), later, "the old files don't come back");
 });
 
-t.test("no machine admits more because others disagree or are silent", async (t) => {
+t.test("while machines differ, each keeps what it had, and nothing new gets more", async (t) => {
   const admin = { users: ["ada"] };
-  const all = [machine("n1", { access: wide, admin }), machine("n2", { access: narrow }), machine("n3", {})];
+  const [a, b] = [machine("n1", { access: wide, admin }), machine("n2", { access: narrow })];
+  const all = [a, b, machine("n3", {})];
   const record = take({}, ...all);
   t.same(
-    [...all, machine("n4")].map((each) => gatewayOf(each, record)),
-    [{ access: wide, admin }, { access: narrow }, { access: wide }, { access: wide }],
+    all.map((each) => gatewayOf(each, record)),
+    [{ access: wide, admin }, { access: narrow }, {}],
   );
   t.match(
     all.map((each) => fileWarnings(each, record).join()),
-    [/^pooler.admin .* differs/, /^pooler.access .* differs/, /^$/],
+    [/^pooler.access .* differs.*pooler.admin/, /^pooler.access .* differs/, /admits everybody/],
   );
-  t.same(take({}, machine("n1", { admin }), undefined), {});
+  t.same(settingsForNew(record, gatewayFileOf(a, record)), { access: onlyOwnMachine });
+  t.same(othersAccessOf(a, record), [null, narrow], "PostgreSQL admits the other gateways' clients");
+  t.strictSame(take(record, a, undefined, undefined), record, "a silent machine still differs");
+  const files = all.map((each) => gatewayFileOf(each, record));
+  const chosen = superseding({ ...record, gateway: { access: narrow } }, files);
+  t.same([settingsForNew(chosen), othersAccessOf(a, chosen)], [{ access: narrow }, []]);
+  t.equal(chosen.onMachines, undefined);
+});
+
+t.test("the replacement of a dead machine gets what the others have, and then all agree", async (t) => {
+  const pooler = { access: wide, proxyFrom: ["10.0.5.0/28"] };
+  const [a, b] = [machine("n1", pooler, ["db"]), machine("n2", pooler)];
+  t.same(settingsForNew({}, gatewayFileOf(a, {})), pooler, "under a leader of 0.4");
+  const record = take({}, a, b, undefined);
+  t.equal(record.gateway, undefined);
+  const agreed = take(record, a, b, machine("n3", settingsForNew(record, gatewayFileOf(a, record))));
+  t.same([agreed.gateway, agreed.onMachines], [pooler, undefined]);
 });
 
 t.test("a later edit of sidecar.json counts, and is reported until the cluster agrees", async (t) => {
@@ -52,6 +72,9 @@ t.test("a later edit of sidecar.json counts, and is reported until the cluster a
   const edited = machine("n1", { access: narrow });
   const half = take(record, edited, machine("n2", { access: wide }));
   t.same([gatewayOf(edited, half), half.gateway], [{ access: narrow }, { access: wide }]);
+  const other = machine("n2", { access: wide });
+  t.same([othersAccessOf(edited, half), othersAccessOf(other, half)], [[wide], [narrow]]);
+  t.same(othersAccessOf(other, take(half, machine("n1"), other)), [], "the edit is undone");
   t.match(fileWarnings(edited, half), [/pooler.access/]);
   t.same(take(half, edited, machine("n2", { access: narrow })).gateway, { access: narrow });
   t.same(gatewayOf(edited, superseding(half, [gatewayFileOf(edited, half)])), { access: wide });
@@ -87,6 +110,18 @@ t.test("gateways get what any client may have, and other machines what the rules
   ]);
 });
 
+t.test("another gateway's list admits its clients only from gateways", async (t) => {
+  const [ada, bob] = ["ada", "bob"].map((user) => [{ user, action: "allow" }]);
+  const lines = portLines(
+    { access: ada, othersAccess: [bob], gateways: ["10.0.1.2"], needsTls: false },
+    "ok",
+  );
+  t.same(
+    lines.filter((line) => line.includes("bob")),
+    ["host all bob samehost ok", "host all bob 10.0.1.2/32 ok"],
+  );
+});
+
 t.test("what a line can't say keeps direct clients out, and leaves the gateways alone", async (t) => {
   const direct = (access: object[], only?: string[]): string[] =>
     linesOf(access, only).filter((line) => !/samehost|10\.0\.1\.2/.test(line));
@@ -100,6 +135,11 @@ t.test("what a line can't say keeps direct clients out, and leaves the gateways 
   t.same(direct([{ address: "::ffff:10.0.0.1", action: "reject" }]), [none, none]);
   const ofApp = "host all app all reject";
   t.same(direct([{ user: "+staff", action: "allow" }], ["app"]), [ofApp]);
-  t.same(direct([{ user: "+staff", action: "reject" }], ["app"]), [ofApp, ofApp]);
+  const [staff, allow] = [{ user: "+staff", action: "reject" }, { action: "allow" }];
+  const admitted = ["hostssl all app all ok", ofApp];
+  t.same(direct([staff, allow], ["app"]), ["host all +staff all reject", ...admitted]);
+  t.same(direct([{ ...allow, user: "ada" }, staff], ["app"]), [ofApp, ofApp], "ada may be in the group");
+  t.same(direct([{ user: "/^temp_", action: "reject" }, allow], ["app"]), admitted);
+  t.same(direct([{ user: "/^ap", action: "allow" }], ["app"]), admitted);
   t.same(direct([{ user: ["ada", "app"], action: "allow" }], ["app"]), ["hostssl all app all ok", ofApp]);
 });

@@ -7,13 +7,13 @@ import { copyGatewaySection } from "../src/backups/copied-gateway.ts";
 
 const dir = t.testdir();
 mkdirSync(`${dir}/data.new`);
-const into = { dir, node: { id: "n1" }, ports: {}, host: "10.0.1.1", tls: {}, postgres: {} } as SidecarConfig;
+const into = { dir, node: { id: "n1" }, ports: {}, host: "127.0.0.1", postgres: {} } as SidecarConfig;
 
-async function restored(gateway: object | undefined, lines?: string): Promise<unknown> {
+async function restored(gateway: object | undefined, lines?: string, onMachines?: object): Promise<unknown> {
   if (lines !== undefined) {
     writeFileSync(`${dir}/data.new/quorate-access.conf`, lines);
   }
-  const query = async () => [{ name: "record", record: { ...emptyRecord, gateway } }];
+  const query = async () => [{ name: "record", record: { ...emptyRecord, gateway, onMachines } }];
   return (await copyGatewaySection({ query } as unknown as ReplayClient, into)).gateway;
 }
 
@@ -24,4 +24,8 @@ t.test("a copy has the record's rules, or else those that release 0.4 kept in a 
     access: [{ user: ["ada"], action: "reject" }],
   });
   t.same(await restored({ workers: 2 }), { workers: 2 }, "the file is older than the record");
+  const differing = { m1: { access: [{ user: "ada", action: "allow" }] }, m2: {} };
+  t.same(await restored(undefined, undefined, differing), {
+    access: [{ address: "samehost", action: "allow" }],
+  });
 });

@@ -179,7 +179,7 @@ export const operations = {
   putGateway: [
     z.object({
       from: gatewaySection.optional(),
-      to: gatewaySection,
+      to: gatewaySection.extend({ onMachines: clusterRecordSchema.shape.onMachines }),
       supersedes: z.array(gatewayFileSchema),
       /** Null removes it. Absent: it stays. */
       certificate: z.object({ cert: z.string(), key: z.string() }).nullish(),

@@ -5,9 +5,9 @@
 import { existsSync, readFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { join } from "node:path";
-import { type PostgresOwner, peerNames } from "@quorate/common";
+import { type PostgresOwner, peerNames, sleep } from "@quorate/common";
 import { type ClusterRecord, clusterRecordSchema } from "@quorate/config/cluster-record.ts";
-import { gatewayFileOf, gatewayOf, type RecordedSection } from "@quorate/config/gateway-section.ts";
+import { gatewayOf, othersAccessOf, type RecordedSection } from "@quorate/config/gateway-section.ts";
 import type { NodePaths } from "@quorate/config/node-paths.ts";
 import type { Guard } from "@quorate/config/port-rules.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -17,9 +17,12 @@ import { putPrivateFile } from "../private-file.ts";
 /** A gateway that restarts, or that is cut off for a while, keeps its place. */
 const rememberedMs = 3_600_000;
 
+/** A node that is busy for longer, as with a copy, must still tell its gateways how it is. */
+const loadWaitMs = 1_000;
+
 const addresses = z.array(z.string().refine((each) => isIP(each) !== 0));
 const keptSchema = clusterRecordSchema
-  .pick({ gateway: true, takenFromFiles: true })
+  .pick({ gateway: true, takenFromFiles: true, onMachines: true })
   .extend({ ofNodes: addresses, ofWatchers: addresses });
 type Kept = z.infer<typeof keptSchema>;
 
@@ -44,11 +47,9 @@ export function guardOf(config: SidecarConfig, paths: NodePaths): Guard | undefi
   if (kept === undefined || access === undefined) {
     return undefined;
   }
-  const isOwn = "access" in gatewayFileOf(config, kept).pending;
-  const ofCluster = (): unknown => gatewayOf({ ...config, pooler: {} }, kept).access ?? null;
   return {
     access,
-    ...(isOwn && { othersAccess: ofCluster() }),
+    othersAccess: othersAccessOf(config, kept),
     gateways: [...new Set([...kept.ofNodes, ...kept.ofWatchers])].sort(),
     needsTls: config.tls !== undefined && !config.postgres.allowPlain,
   };
@@ -63,6 +64,7 @@ export class PortGuard {
   readonly #paths: NodePaths;
   readonly #owner: PostgresOwner;
   readonly #watches = new Map<string, { open: number; endedAtMs: number }>();
+  #loaded: Promise<void> = Promise.resolve();
 
   constructor(config: SidecarConfig, paths: NodePaths, owner: PostgresOwner) {
     this.#config = config;
@@ -73,8 +75,16 @@ export class PortGuard {
     }
   }
 
-  /** `peer` is an address with its port. Returns true if Postgres must load its rules again. */
-  noteGateway(peer: string, ended: AbortSignal): boolean {
+  /** Resolves when Postgres knows the gateway at `peer`, an address with its port. `load` must not reject. */
+  admitGateway(peer: string, ended: AbortSignal, load: () => Promise<void>): Promise<void> {
+    if (this.#noteGateway(peer, ended)) {
+      this.#loaded = Promise.race([load(), sleep(loadWaitMs)]);
+    }
+    return this.#loaded;
+  }
+
+  /** Returns true if Postgres must load its rules again. */
+  #noteGateway(peer: string, ended: AbortSignal): boolean {
     const [host = ""] = peer.slice(0, peer.lastIndexOf(":")).split("%", 1);
     const address = host.includes(".") ? host.replace("::ffff:", "") : host;
     if (isIP(address) === 0) {
@@ -107,6 +117,7 @@ export class PortGuard {
     const kept: Kept = {
       gateway: section.gateway,
       takenFromFiles: section.takenFromFiles,
+      onMachines: section.onMachines,
       ofNodes: nodes.flatMap(({ host }) => (isIP(host) === 0 ? peerNames.lastOf(host) : [host])),
       ofWatchers: [...this.#watches.keys()],
     };

@@ -52,6 +52,11 @@ export class PoolerFiles {
     return true;
   }
 
+  remove(name: string): void {
+    rmSync(join(this.#directory, name), { force: true });
+    this.#written.delete(name);
+  }
+
   /** Throws if the originals can't be read; what was there before stays. True if something has changed. */
   copySecrets(): boolean {
     let changed = false;

@@ -256,13 +256,11 @@ export class Pooler implements Part {
     this.#startsWith = [this.#upgrade?.systemIdentifier, this.workers, wanted.transport ?? "auto"].join();
     const text = `${JSON.stringify(wanted, undefined, 2)}\n`;
     const copied = this.#copySecrets();
-    return (
-      this.#files.write(poolerFiles.config, text) ||
-      copied ||
-      hasNewSecrets ||
-      hasNewPassword ||
-      hasNewCertificate
-    );
+    const hasNewConfig = this.#files.write(poolerFiles.config, text);
+    if (shown === undefined) {
+      this.#files.remove(poolerFiles.shown);
+    }
+    return hasNewConfig || copied || hasNewSecrets || hasNewPassword || hasNewCertificate;
   }
 
   #writeLogins(): { logins?: object | undefined; hasNewPassword: boolean } {

@@ -77,10 +77,19 @@ export async function offerGatewayFile(
   leader: string | null,
 ) {
   const address = recordStore.addresses.find(({ id }) => id === leader)?.grpc;
-  if (address !== undefined && Object.keys(gatewayFileOf(config, recordStore.record).pending).length > 0) {
+  const { record } = recordStore;
+  const hasValues =
+    Object.keys({ ...gatewayFileOf(config, record).pending, ...record.onMachines }).length > 0;
+  if (address !== undefined && config.ports.pooler !== undefined && hasValues) {
     await manage(address, "takeGatewayFiles", {}, 2 * askTimeoutMs).catch(() => undefined);
   }
 }
+
+const sectionOf = ({ gateway = {}, names = [], onMachines = {} }: ClusterRecord) => ({
+  gateway,
+  names,
+  onMachines,
+});
 
 /** On the leader of the first shard. The others have no gateways, but the same rules guard their PostgreSQL. */
 export async function tellShardsOfGateway(
@@ -91,9 +100,9 @@ export async function tellShardsOfGateway(
   const tell = async (address: string): Promise<void> => {
     const options = asOperator(config);
     const theirs = await manage(address, "record", {}, askTimeoutMs, options);
-    const { gateway = {}, names = [] } = recordStore.record;
-    if (!isDeepStrictEqual([theirs.gateway ?? {}, theirs.names ?? []], [gateway, names])) {
-      await manage(address, "putGateway", { to: { gateway, names }, supersedes: [] }, askTimeoutMs, options);
+    const to = sectionOf(recordStore.record);
+    if (!isDeepStrictEqual(sectionOf(theirs), to)) {
+      await manage(address, "putGateway", { to, supersedes: [] }, askTimeoutMs, options);
     }
   };
   await Promise.all(

@@ -5,10 +5,11 @@ import type { ReplayClient } from "@quorate/backup/archive-replay.ts";
 import { codeOf } from "@quorate/common";
 import { linesOfFile } from "@quorate/config/access-lines.ts";
 import { type ClusterRecord, clusterRecordSchema, recordTable } from "@quorate/config/cluster-record.ts";
+import { onlyOwnMachine, settingsForNew } from "@quorate/config/gateway-section.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import { poolerSettingsSchema } from "@quorate/config/pooler-settings.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
-import { accessFile, accessOfHba, hbaOfNode } from "@quorate/config/stock-hba.ts";
+import { accessFile, accessOfHba, hbaOfAccess } from "@quorate/config/stock-hba.ts";
 import { warn } from "../report.ts";
 
 export type CopiedSection = Pick<ClusterRecord, "gateway" | "names">;
@@ -21,7 +22,14 @@ export async function recordOfCopy(client: ReplayClient): Promise<ClusterRecord 
 
 /** The record of release 0.4 has no rules, but a file in its data has. Earlier backups lack that, too. */
 export async function copyGatewaySection(client: ReplayClient, into: SidecarConfig): Promise<CopiedSection> {
-  const { gateway, names, certificate } = (await recordOfCopy(client)) ?? {};
+  const record = await recordOfCopy(client);
+  const { names, certificate, onMachines } = record ?? {};
+  const gateway = record && (record.gateway ?? onMachines) && settingsForNew(record);
+  if (gateway?.["access"] === onlyOwnMachine) {
+    warn(
+      `The original's machines had different access rules, so each gateway admits only clients on its own machine. Set your rules with "quorate cluster set gateway.access=…".`,
+    );
+  }
   if (certificate !== undefined) {
     warn(
       `The copy can't open the key of the company's certificate: run "quorate cluster set certificate=FILE" for it.`,
@@ -29,7 +37,9 @@ export async function copyGatewaySection(client: ReplayClient, into: SidecarConf
   }
   const file = path.join(nodePaths(into.dir).dataNew, accessFile);
   const text = gateway ? undefined : await readFile(file, "utf8").catch(ifAbsent);
-  const isDefault = text === undefined || linesOfFile(text).join() === hbaOfNode(into, {}).join();
+  // The original may have needed TLS, while the copy has none.
+  const defaults = [true, false].map((needsTls) => hbaOfAccess(undefined, needsTls).join());
+  const isDefault = text === undefined || defaults.includes(linesOfFile(text).join());
   const access = isDefault ? undefined : accessOfHba(text);
   if (access === undefined || poolerSettingsSchema.safeParse({ access }).success) {
     return { gateway: access === undefined ? gateway : { access }, names };
@@ -37,7 +47,7 @@ export async function copyGatewaySection(client: ReplayClient, into: SidecarConf
   warn(
     `The backup's access rules are ambiguous or too many, so each gateway admits only clients on its own machine. Set your rules with "quorate cluster set gateway.access=…". The old ones are:\n${text?.trimEnd()}`,
   );
-  return { gateway: { access: [{ address: "samehost", action: "allow" }] }, names };
+  return { gateway: { access: onlyOwnMachine }, names };
 }
 
 const ifAbsent = (error: unknown): Promise<undefined> =>

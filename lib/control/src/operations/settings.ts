@@ -8,6 +8,9 @@ const inOwnFile: Requirement = { capability: "gateways", instead: "manual" };
 const forRest = [standalone(), bySpec, inOwnFile];
 const forTracing = [standalone(), bySpec, inOwnFile];
 
+const mayHoldKey = ([name, value]: [string, unknown]): boolean =>
+  /^certificate/i.test(name) || String(value).includes("PRIVATE KEY");
+
 const postgres = () => import("../settings/settings.ts");
 const rest = () => import("../settings/rest.ts");
 const tracing = () => import("../settings/tracing.ts");
@@ -24,7 +27,8 @@ export const rows = {
     scope: "all",
     input: { value: optional.settings, unset: texts, restart: flag, acceptLoss: flag, dryRun: flag },
     requires: [],
-    job: true,
+    // A job's input is stored in the record, and may be run on another machine. Neither suits a key or its file.
+    job: { when: (_, { value = {} }) => !Object.entries(value).some(mayHoldKey) },
     async run(cluster, { value = {}, unset = [], ...input }, target) {
       const { changeSettings, restartingNames } = await postgres();
       const { isOfGateways, setByWords } = await import("../settings/gateway-words.ts");

@@ -1,5 +1,6 @@
 /** Reads and changes the gateways' settings, the public names and the certificate for clients, which are in the cluster's record. */
 
+import { basename, dirname } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { conditionOf, isHostName } from "@quorate/common";
 import { type GatewayFile, onlyKeys } from "@quorate/config/gateway-section.ts";
@@ -17,7 +18,7 @@ import { askLeader, grpcAddress, leaderNode } from "../deployment/observe.ts";
 import { coveredShards } from "../deployment/shard-set.ts";
 import { bad, cliErrors } from "../error-codes.ts";
 import { warn } from "../report.ts";
-import { putSectionsInFile } from "./gateway-settings.ts";
+import { isSection, sectionsInFile } from "./gateway-settings.ts";
 
 export type GatewaySection = {
   readonly gateway: PoolerSettings;
@@ -40,7 +41,7 @@ export type Difference = {
   /** Undefined: it isn't set. */
   readonly old: unknown;
   readonly new: unknown;
-  /** Only this node has the old value, from its sidecar.json. */
+  /** Only this node has the old value, from its sidecar.json, or only this gateway of a local cluster. */
   readonly node?: string;
 };
 
@@ -60,9 +61,6 @@ const wantedSchema = z.object({
     .max(100)
     .optional(),
 });
-
-const isSection = (value: unknown): value is Record<string, unknown> =>
-  typeof value === "object" && value !== null && !Array.isArray(value);
 
 /** Pure. */
 export function differencesOf(key: string, old: unknown, fresh: unknown): Difference[] {
@@ -98,6 +96,17 @@ function checked({ file }: Shard, given: PublicCertificate, names: readonly stri
     throw bad(`certificate: ${result}. Nothing was changed`);
   }
   return result;
+}
+
+/** Settings that reach no gateway would seem to count. They may still be removed, because a copy inherits them. */
+export function checkReach({ file }: Shard, differences: readonly Difference[]): void {
+  const hasGateways = file.gateways.length > 0 || file.nodes.some(({ ports }) => ports.pooler !== undefined);
+  const set = differences.find((each) => each.new !== undefined);
+  if (!hasGateways && set !== undefined) {
+    throw bad(
+      `this cluster runs no gateway itself, so ${set.key} wouldn't reach its clients: set it in gateway.json, or in spec.gateways.settings on Kubernetes. Nothing was changed`,
+    );
+  }
 }
 
 /** Of the nodes that answer. */
@@ -150,10 +159,24 @@ export async function changeGatewaySection(
   const values: Readonly<Record<string, unknown>> = to.gateway;
   const isReplaced = (key: string): boolean =>
     key === "names" ? data.names !== undefined : data.gateway !== undefined && (keys?.includes(key) ?? true);
+  const ofGateways = differencesOf("gateway", from.gateway, to.gateway);
+  checkReach(cluster, ofGateways);
+  const named = (all: object) => Object.fromEntries(Object.entries(all).filter(([key]) => isReplaced(key)));
+  const inFiles = processesOf(cluster)
+    .gateways()
+    .map(({ config }) => ({
+      node: basename(dirname(config)),
+      ...sectionsInFile(config, named(from.gateway), named(to.gateway)),
+    }));
   const ofMachines = await Promise.all(shards.map(filesOf));
   const supersedes = ofMachines.flat().map((file) => onlyKeys(file, isReplaced));
   const differences = [
-    ...differencesOf("gateway", from.gateway, to.gateway),
+    ...ofGateways,
+    ...inFiles.flatMap(({ node, old, fresh }) =>
+      differencesOf("gateway", old, fresh)
+        .filter((each) => !ofGateways.some((other) => isDeepStrictEqual(each, other)))
+        .map((difference) => ({ ...difference, node })),
+    ),
     ...differencesOf("names", from.names, to.names),
     ...differencesOf("certificate", oldChain && summaryOf(oldChain), chain && summaryOf(chain)),
     ...supersedes.flatMap(({ node, pending: { names: _, ...own } }) =>
@@ -166,14 +189,14 @@ export async function changeGatewaySection(
   if (dryRun === true) {
     return differences;
   }
+  // The files come before the record, because afterwards a repeated command couldn't tell what was removed.
+  for (const { write } of inFiles) {
+    write();
+  }
   // The first shard's leader passes its values on, so it comes first. An interrupted change is finished by that.
   for (const [at, shard] of differences.length > 0 || certificate ? shards.entries() : []) {
     const change = at === 0 ? { from, to, supersedes, certificate } : { to, supersedes: [] };
     await awaitLoaded(shard, (await askLeader(shard, "putGateway", change)).version);
-  }
-  const changed = differences.flatMap(({ key }) => key.split(".")[1] ?? []);
-  for (const { config } of changed.length > 0 ? processesOf(cluster).gateways() : []) {
-    putSectionsInFile(config, Object.fromEntries(changed.map((key) => [key, values[key]])));
   }
   return differences;
 }

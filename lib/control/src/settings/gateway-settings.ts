@@ -2,6 +2,7 @@
 
 import { chownSync, existsSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import { isDeepStrictEqual } from "node:util";
 import { findOsUser, formats, livePid, readTextFile, readToEdit, sendSignal } from "@quorate/common";
 import { bindPasswordFile, gatewayLogins, type OpenLogins } from "@quorate/config/logins-config.ts";
 import { type RestSecrets, restFiles } from "@quorate/config/rest-config.ts";
@@ -93,8 +94,33 @@ export function putLoginsInFile(file: string, { settings, bindPassword }: OpenLo
   return openFile(file).write({ logins }, { [bindPasswordFile]: bindPassword });
 }
 
-export const putSectionsInFile = (file: string, sections: object): boolean =>
-  openFile(file).write(sections, {});
+export const isSection = (value: unknown): value is Settings =>
+  typeof value === "object" && value !== null && !Array.isArray(value);
+
+/** What a file's value becomes when the cluster's goes from `old` to `fresh`. What only the file has stays. */
+function merged(own: unknown, old: unknown, fresh: unknown): unknown {
+  if (old === undefined && fresh === undefined) {
+    return own;
+  }
+  const [before = {}, after = {}] = [old, fresh];
+  if (!isSection(own) || !isSection(before) || !isSection(after)) {
+    return fresh;
+  }
+  const entries = Object.keys({ ...own, ...after })
+    .map((key) => [key, merged(own[key], before[key], after[key])])
+    .filter(([, value]) => value !== undefined);
+  return entries.length > 0 ? Object.fromEntries(entries) : undefined;
+}
+
+/** The sections of a gateway's file that follow the cluster's settings: as they are, and as `write` makes them. */
+export function sectionsInFile(file: string, from: Settings, to: Settings) {
+  const { config, write } = openFile(file);
+  const own: Settings = config;
+  const keys = Object.keys({ ...from, ...to });
+  const old = Object.fromEntries(keys.map((key) => [key, own[key]]));
+  const fresh = Object.fromEntries(keys.map((key) => [key, merged(own[key], from[key], to[key])]));
+  return { old, fresh, write: (): boolean => isDeepStrictEqual(old, fresh) || write(fresh, {}) };
+}
 
 export const withoutGateways =
   "this cluster runs no gateway itself: name your gateway's configuration file with --config gateway.json. On Kubernetes, change spec.rest";

@@ -104,8 +104,18 @@ export async function setByWords(
   return { steps: lines };
 }
 
-export const sectionLines = ({ gateway = {}, names = [], certificate }: ClusterRecord): string[] => [
-  ...differencesOf("gateway", {}, gateway).map(({ key, new: value }) => `${key} = ${shown(value)}`),
-  ...(names.length === 0 ? [] : [`names = ${names.join()}`]),
-  ...(certificate === undefined ? [] : [`certificate = ${summaryOf(certificate.cert)}`]),
-];
+/** By the names that `cluster set` takes. */
+export const sectionValues = ({
+  gateway = {},
+  names = [],
+  certificate,
+}: ClusterRecord): Record<string, unknown> => ({
+  ...Object.fromEntries(differencesOf("gateway", {}, gateway).map(({ key, new: value }) => [key, value])),
+  ...(names.length > 0 && { names: names.join() }),
+  ...(certificate && { certificate: summaryOf(certificate.cert) }),
+});
+
+export const sectionLines = (record: ClusterRecord): string[] =>
+  Object.entries(sectionValues(record)).map(
+    ([key, value]) => `${key} = ${key.startsWith("gateway.") ? shown(value) : value}`,
+  );

@@ -27,7 +27,7 @@ import { type ChangeOptions, withSession } from "../nodes/cohort.ts";
 import { restartAll, startAgain, whole } from "../nodes/rolling.ts";
 import { addToResult, say, showSteps } from "../report.ts";
 import { formatTable } from "../status/cluster-status.ts";
-import { sectionLines } from "./gateway-words.ts";
+import { sectionLines, sectionValues } from "./gateway-words.ts";
 import { lowerLimits } from "./lower-limits.ts";
 
 export type SettingsChange = { readonly value: Settings; readonly unset: readonly string[] };
@@ -386,7 +386,7 @@ export async function listSettings(cluster: Shard, options: { sources?: boolean 
     const sources = (await Promise.all(asked)).flat().sort(([a], [b]) => (a < b ? -1 : 1));
     return { record: await recordOf(session), nodes: Object.fromEntries(sources) };
   });
-  const { settings } = record;
-  say(settingLines(settings, nodes, sectionLines(record)).join("\n").trim());
+  say(settingLines(record.settings, nodes, sectionLines(record)).join("\n").trim());
+  const settings = { ...record.settings, ...sectionValues(record) };
   return options.sources === true ? { settings, nodes } : settings;
 }

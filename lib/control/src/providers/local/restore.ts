@@ -5,6 +5,7 @@ import { lookForRestore, type RestoreSource } from "@quorate/backup/restore-data
 import { codeOf, needServers, removeDurable, writeCheckedJson, writeDurable } from "@quorate/common";
 import type { ClusterFile } from "@quorate/config/cluster-file.ts";
 import { type ClusterRecord, emptyRecord } from "@quorate/config/cluster-record.ts";
+import { usable } from "@quorate/config/gateway-section.ts";
 import { nodePaths } from "@quorate/config/node-paths.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import { loadSidecarConfig } from "@quorate/config/sidecar-config.ts";
@@ -25,6 +26,7 @@ import type { LocalShard, Shard } from "../../deployment/deployment.ts";
 import { bad, cliErrors } from "../../error-codes.ts";
 import { betweenSteps } from "../../interrupt.ts";
 import { note, shellWord } from "../../report.ts";
+import { sectionsInFile } from "../../settings/gateway-settings.ts";
 import { programsForBackup } from "../../upgrades/installation.ts";
 import { withBackupSource } from "./backups.ts";
 import { checkReachable, openDirToPostgres, paths, writeCluster } from "./files.ts";
@@ -111,7 +113,7 @@ export function newPlan(original: Shard, request: RestoreRequest): ClusterFile {
 
 export async function writeRecords(
   dir: string,
-  { nodes }: ClusterFile,
+  { nodes, gateways }: ClusterFile,
   settings: Settings,
   more: Partial<ClusterRecord> = {},
 ): Promise<void> {
@@ -119,6 +121,9 @@ export async function writeRecords(
     const { state, record } = nodePaths(paths.node(dir, id));
     mkdirSync(state, { recursive: true, mode: 0o700 });
     await writeCheckedJson(record, { ...emptyRecord, version: 1, settings, ...more });
+  }
+  for (const { id } of gateways) {
+    sectionsInFile(paths.gatewayConfig(dir, id), {}, usable(more.gateway ?? {})).write();
   }
 }
 

@@ -168,6 +168,7 @@ export async function checkMinor(
 export async function configText(machine: Machine, { shared, node, record }: Welcome): Promise<string> {
   const { tls } = machineFiles;
   const backupTls = machineBackupTls(backupPortFrom(machine.port));
+  const own = Object.entries(shared.pooler ?? {}).filter(([key]) => record.gateway?.[key] === undefined);
   const config = {
     cluster: shared.cluster,
     node: { id: node.id, zone: node.zone, region: node.region },
@@ -190,7 +191,7 @@ export async function configText(machine: Machine, { shared, node, record }: Wel
     replication: { passwordFile: secretFiles.replication },
     monitor: { passwordFile: secretFiles.monitor },
     gateway: { passwordFile: secretFiles.gateway },
-    pooler: record.gateway === undefined ? shared.pooler : undefined,
+    pooler: own.length > 0 ? Object.fromEntries(own) : undefined,
     orchestrator: shared.orchestrator ?? {},
     backup: shared.backup && { ...shared.backup, pgbackrest: await pgbackrestProgram(), tls: backupTls },
   };
