@@ -126,7 +126,7 @@ await t.test("a job has its shard to itself, until it is cancelled or has failed
   test.match(await endOfJob(where), { state: "failed", attempts: 1, error: /old settings are back/ });
   test.match(
     await done(test, cluster, "status"),
-    /JOB FAILED: "quorate cluster set shared_preload_libraries=nosuch"/,
+    /JOB FAILED: "quorate cluster set shared_preload_libraries=…"/,
   );
   await done(test, cluster, "job", "cancel");
   test.notMatch(await done(test, cluster, "status"), /JOB FAILED/);

@@ -2,17 +2,21 @@
 import { setImmediate } from "node:timers/promises";
 import { poll } from "@quorate/common";
 import type { Job, JobOutput } from "@quorate/config/jobs.ts";
+import { type SidecarHandlers, startSidecarServer } from "@quorate/proto";
 import type { RequestOf } from "@quorate/proto/management.ts";
 import { changeJobs } from "@quorate/proto/tables/job-planner.ts";
 import t from "tap";
 import { z } from "zod";
+import type { Deployment } from "../src/deployment/deployment.ts";
 import { mergePlans } from "../src/deployment/each-shard.ts";
 import { betweenSteps } from "../src/interrupt.ts";
+import { runAsJob } from "../src/jobs/as-job.ts";
 import { type Caller, type JobCall, JobDriver } from "../src/jobs/driver.ts";
 import { hasEnded, newRunner } from "../src/jobs/runner.ts";
 import { decided, declinedError, finalError, once } from "../src/jobs/steps.ts";
 import { commandOf, essenceOf, jobStatuses, jobWarnings } from "../src/jobs/view.ts";
 import { allRows } from "../src/operations/index.ts";
+import { auditedCommand, type Row } from "../src/operations/row.ts";
 import { done, reportingTo, say } from "../src/report.ts";
 
 const call: JobCall = { name: "node add", input: {}, isForAllShards: false, command: "quorate node add" };
@@ -203,6 +207,53 @@ t.test("a job is shown as its command, without values that may be secrets", asyn
     "quorate cluster set app.key=… work_mem=8MB --unset a",
   );
   t.same(essenceOf({ ids: [], value: {}, dryRun: false, wait: 0 }), { wait: 0 });
+});
+
+t.test("a job's warning, which viewers see, has no values", async (t) => {
+  const job = { id: "", by: "", startedAt: "", step: null, error: null, attempts: 0, isAbandoned: false };
+  t.match(jobWarnings([{ ...job, state: "interrupted", command: "quorate cluster set a='b c'" }]), [
+    /"quorate cluster set a=…"/,
+  ]);
+});
+
+t.test("commands that change data reach the audit trail, without URLs and SQL", async (t) => {
+  const rows = await allRows();
+  const shown = (name: string, input: Record<string, unknown>) =>
+    auditedCommand(name, rows[name] as Row, input);
+  t.equal(await shown("import", { url: "postgres://u:p@ss@h/d", name: "w" }), "quorate import --name w");
+  t.equal(await shown("alter", { table: "t", changes: ["drop a"], back: ["a=1"] }), "quorate alter t");
+  t.equal(await shown("materialize", { table: "t", query: "select 1" }), "quorate materialize t");
+  t.equal(await shown("workflow switch", { name: "w" }), "quorate workflow switch w");
+  t.equal(await shown("session end-all", { user: "u", yes: true }), "quorate session end-all --user u --yes");
+  t.equal(await shown("session end-all", { user: "u" }), undefined);
+  t.equal(await shown("workflow switch", { dryRun: true }), undefined);
+});
+
+t.test("a command that runs without a job, because no node leads, reaches the audit trail", async (t) => {
+  const events: unknown[] = [];
+  const handlers = {
+    getStatus: () => Promise.reject(new Error("down")),
+    record: async ({ event }: { event: string }) => ({ ok: events.push(JSON.parse(event)) > 0 }),
+  } as unknown as SidecarHandlers;
+  const { port, stop } = await startSidecarServer(
+    { host: "127.0.0.1", port: 0, onError: () => undefined },
+    handlers,
+  );
+  t.teardown(stop);
+  const nodes = [{ id: "n1", host: "127.0.0.1", ports: { grpc: port } }];
+  const cluster = { file: { cluster: "main", nodes }, provider: {} } as unknown as Deployment;
+  const row = { scope: "shard", input: z.object({}), run: async () => ({}) };
+  const find = async () => cluster;
+  await runAsJob({
+    name: "cluster restart",
+    row,
+    input: {},
+    target: { dir: "" },
+    cluster,
+    find,
+    caller: undefined,
+  });
+  t.match(events, [{ kind: "change", row: "job", outcome: "finished: quorate cluster restart" }]);
 });
 
 t.test("the plan for all shards is refused if one of them refuses", async (t) => {

@@ -7,9 +7,11 @@ import { run } from "@quorate/common";
 import { localQuery } from "@quorate/common/postgres/local-sql.ts";
 import t from "tap";
 import { makePostgresDirectory, PrivateServer, runProgram } from "../src/adopt/private-server.ts";
+import { attemptsAt } from "../src/backups/part/attempts.ts";
 import { databasePart } from "../src/backups/part/database-copy.ts";
 import type { Part } from "../src/backups/part/part.ts";
 import { tablePart } from "../src/backups/part/table-copy.ts";
+import { reportingTo } from "../src/report.ts";
 import { postgresPrograms } from "../src/upgrades/installation.ts";
 
 const odd = '"Sales; x"."Order ""Items"""';
@@ -31,6 +33,9 @@ const definitions = `
   create function fire() returns trigger language plpgsql as 'begin insert into public.fired values (1); return new; end';
   create table parent (id int primary key, s small); create table child (more text) inherits (parent);
   create unlogged table cache (id int);
+  create sequence witness; create domain theirs as int; alter domain theirs owner to shop; alter type size owner to shop;
+  create table ours as select array[1::theirs] as a, 's'::size as size;
+  alter domain theirs add check (nextval('public.witness') > 0) not valid;
   insert into parent values (1, 1); insert into child values (1, 2, 'same id');`;
 
 const rows = `
@@ -96,6 +101,19 @@ await sql(
 );
 await sql("create database orphan owner former", "postgres", past);
 await sql(
+  "create database busy template template0 owner shop connection limit 7 locale_provider builtin builtin_locale 'C.UTF-8'",
+  "postgres",
+  past,
+);
+await sql(
+  `alter database busy set quorate_import.route = 'x'; alter role shop in database busy set search_path = 'é, b', c;
+   create function owner_now() returns text language sql
+     as 'select datdba::regrole::text from pg_database where datname = current_database()';
+   create materialized view during as select owner_now()`,
+  "busy",
+  past,
+);
+await sql(
   "create schema gone; create table gone.t as select 7 as id; alter table gone.t owner to former",
   "postgres",
   past,
@@ -147,6 +165,51 @@ t.test("a dropped table with a child, whose domain now rejects its values", asyn
 t.test("bytes that are no UTF-8", async (t) => {
   await restore(tablePart(live, "old", "notes"));
   t.same(await digest("notes_restored", "old"), await digest("notes", "old"));
+});
+
+t.test("an ordinary role's domain isn't checked with the rights of the superuser", async (t) => {
+  t.match(await restore(table("ours")), /column a is text/);
+  t.same(await sql("select is_called from witness"), [false]);
+  t.same(await sql("select a, pg_typeof(size)::text from ours_restored"), ["{1}", "size"]);
+});
+
+t.test("a database gets its owner only when it is complete, because an owner can open it", async (t) => {
+  await restore(databasePart(live, "busy"));
+  t.same(await sql("table during", "busy_restored"), ["postgres"]);
+  t.same(
+    await sql(`select datdba::regrole::text, datacl::text, datconnlimit, datlocale, setrole::regrole::text, setconfig
+      from pg_database d join pg_db_role_setting on setdatabase = d.oid where datname = 'busy_restored'`),
+    ["shop", "{shop=CTc/shop}", 7, "C.UTF-8", "shop", ['search_path="é, b", c']],
+  );
+});
+
+t.test("each attempt needs room for three times the table, and a margin", async (t) => {
+  const part = await table(odd, "roomy");
+  const opened = await part.open(past);
+  const minFreeBytes = 2 ** 30;
+  const enough = 3 * opened.bytes + 3 * minFreeBytes;
+  let freeBytes = enough - 1;
+  const once = attemptsAt(part, opened, async () => [
+    { totalBytes: 20 * minFreeBytes, freeBytes, minFreeBytes },
+  ]);
+  await t.rejects(once(attempt), { code: "no_room" });
+
+  freeBytes = enough;
+  const lost = new AbortController();
+  await t.rejects(once({ ...attempt, signal: lost.signal, sent: () => lost.abort() }), /terminated/);
+  freeBytes -= opened.bytes;
+  const said: unknown[] = [];
+  const reporter = { event: (event: unknown) => void said.push(event) };
+  await t.rejects(
+    reportingTo(reporter, () => once(attempt)),
+    { code: "no_room" },
+  );
+  t.match(JSON.stringify(said), /unfinished copy stay on each node/);
+
+  freeBytes = enough;
+  await once(attempt);
+  freeBytes = 0;
+  t.same(await once(attempt), [], "a copy whose commit has arrived needs no more room");
 });
 
 t.test("refusals", async (t) => {

@@ -6,7 +6,8 @@ import { type Logger, poll, QuorateError, redactText } from "@quorate/common";
 import { builtInPolicies } from "@quorate/consensus";
 import type { Login } from "@quorate/control/access/web-token.ts";
 import { bad, cliErrors } from "@quorate/control/error-codes.ts";
-import type { Topics } from "@quorate/web/api.ts";
+import { withoutValues } from "@quorate/control/jobs/view.ts";
+import type { Job, Topics } from "@quorate/web/api.ts";
 import { pageFiles } from "@quorate/web/files.ts";
 import { requestSchema, verbsOf } from "./actions.ts";
 import type { Guard } from "./guard.ts";
@@ -86,6 +87,7 @@ function topicsFor(
   { server, whyNodesAreFixed, look, jobs }: Parts,
 ): Partial<Topics> {
   const seen = look();
+  const shown = (job: Job): Job => (role === "look" ? { ...job, command: withoutValues(job.command) } : job);
   const policies = builtInPolicies.map((policy) => ({ name: policy.name, summary: policy.summary }));
   return {
     session: {
@@ -98,9 +100,12 @@ function topicsFor(
     },
     ...seen,
     ...(role === "look" &&
+      seen.stories && { stories: seen.stories.filter(({ isForOperators }) => !isForOperators) }),
+    ...(role === "look" &&
       seen.details && {
         details: seen.details.map((each) => ({
           ...each,
+          ...(each.jobs && { jobs: each.jobs.map(shown) }),
           workflows: each.workflows?.map((workflow) => ({ ...workflow, lines: [] })) ?? null,
         })),
       }),
@@ -108,7 +113,7 @@ function topicsFor(
       jobs: mergeJobs(
         jobs.all,
         seen.details.flatMap((each) => each.jobs ?? []),
-      ).map((job) => (role === "operate" && job.by === name ? job : { ...job, lines: [] })),
+      ).map((job) => (role === "operate" && job.by === name ? job : { ...shown(job), lines: [] })),
     }),
   };
 }

@@ -69,6 +69,7 @@ function storyOf(shard: string, { main, events }: Chapter): Story {
     ...(kind === "wake" && { reason: "the cluster was suspended, and has been woken" }),
     ok: main.ok || isCopy(main),
     by: main.by,
+    ...(main.kind === "change" && { isForOperators: true }),
     seen: main.kind === "leader_change" ? Object.entries(main.inputs?.nodes ?? {}).map(seenOf) : [],
     steps: (kind === "other" ? [] : events.slice(-maxSteps)).map((event) => ({
       afterMs: beganMs(event) - startMs,

@@ -16,6 +16,7 @@ import { verbsOf } from "../src/actions.ts";
 import { makeGuard } from "../src/guard.ts";
 import { Insight, questions } from "../src/insight.ts";
 import { routes, topics } from "../src/routes.ts";
+import { storiesOf } from "../src/stories.ts";
 
 const dir = mkdtempSync(`${tmpdir()}/quorate-`);
 const log = createLogger({ name: "test", level: "silent" });
@@ -32,6 +33,12 @@ const workflows = [
     lines: ["select salary"],
   },
 ];
+const jobs = [{ ...job, id: "2", command: "quorate cluster set a=payroll b='it'\\''s payroll' --wait 5" }];
+const event = { at: "2027-01-10T12:00:00Z", by: "alice", row: "", reason: "", ok: true, durationMs: 0 };
+const stories = storiesOf("main", [
+  { ...event, id: "1", kind: "change", outcome: 'settings.a: from unset to "payroll"' },
+  { ...event, id: "2", kind: "backup", outcome: "a backup was made" },
+]);
 let revoked: Revocation[] = [];
 let warning = "host=a password=hunter2";
 const calls: Call[] = [];
@@ -47,8 +54,18 @@ const server = createServer(
       async () => revoked,
     ),
     look: () => ({
+      stories,
       details: [
-        { name: "main", at: "", leading: null, sessions: {}, warnings: [warning], opinions: [], workflows },
+        {
+          name: "main",
+          at: "",
+          leading: null,
+          sessions: {},
+          warnings: [warning],
+          opinions: [],
+          workflows,
+          jobs,
+        },
       ],
     }),
     jobs: {
@@ -122,6 +139,15 @@ t.test("roles", async (t) => {
   t.notMatch(await text(await ask("jobs", token({ name: "other" }))), "invitation");
   t.match(await text(await ask("jobs")), "invitation", "control");
   t.same(verbsOf("operate", true), ["switchover", "restart", "start"], "in a pod");
+});
+
+t.test("a viewer sees no values of settings in jobs or in the audit trail", async (t) => {
+  for (const topic of ["stories", "jobs", "details"]) {
+    t.notMatch(await text(await ask(topic, look)), "payroll", topic);
+    t.match(await text(await ask(topic)), "payroll", "control");
+  }
+  t.match(await text(await ask("jobs", look)), "quorate cluster set a=… b=… --wait 5");
+  t.match(await text(await ask("stories", look)), "a backup was made");
 });
 
 t.test("a viewer sees no values, and ends nothing", async (t) => {

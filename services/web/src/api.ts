@@ -125,6 +125,8 @@ export type Story = {
   readonly ok: boolean;
   readonly by: string;
   readonly reason: string;
+  /** It may show the values of settings, so a login that may only look doesn't get it. */
+  readonly isForOperators?: true;
   /** What the orchestrator saw when it decided. */
   readonly seen: readonly { readonly node: string; readonly well: boolean; readonly text: string }[];
   readonly steps: readonly {

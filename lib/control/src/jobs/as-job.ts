@@ -10,6 +10,7 @@ import { takeAwakePicture } from "../deployment/observe.ts";
 import { listedShards, openShard } from "../deployment/shard-set.ts";
 import { isForAllShards, type Target } from "../deployment/target.ts";
 import { done, say, warn } from "../report.ts";
+import { audited } from "../status/events.ts";
 import { busyWith, type Caller, isSame, type JobCall, JobDriver, type JobPlace } from "./driver.ts";
 import { removeRequest, writeRequest } from "./requests.ts";
 import { hasEnded } from "./runner.ts";
@@ -178,6 +179,6 @@ export async function runAsJob(call: RowCall): Promise<object | undefined> {
   if (isController) {
     return undefined;
   }
-  const work = () => row.run(cluster, input, target);
+  const work = () => audited(cluster, "job", job.command, () => row.run(cluster, input, target));
   return unfinished === undefined ? work() : replacing(unfinished, store, work);
 }

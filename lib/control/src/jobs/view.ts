@@ -41,9 +41,14 @@ export function jobStatuses({ jobs, isSilent }: JobsView): JobStatus[] {
   }));
 }
 
-/** Returns a warning for each job that needs attention. */
+/** A job's command for a login that may only look. A value is a word of the shell. */
+export const withoutValues = (command: string): string =>
+  command.replace(/=(?:'[^']*'|"'"|\\'|[^\s'])+/g, "=…");
+
+/** Returns a warning for each job that needs attention. Everybody who may look sees it. */
 export function jobWarnings(jobs: readonly JobStatus[]): string[] {
-  return jobs.flatMap(({ command, state, error, isAbandoned }) => {
+  return jobs.flatMap(({ command: whole, state, error, isAbandoned }) => {
+    const command = withoutValues(whole);
     if (isAbandoned) {
       return `JOB FAILED: "${command}": ${error}. Run it again, or dismiss it with "quorate job cancel".`;
     }
@@ -90,7 +95,9 @@ export function essenceOf(input: Readonly<Record<string, unknown>>): Record<stri
   );
 }
 
-/** Everybody who may look sees it, so it leaves out the values of settings that may be secrets. */
+const withNameOption = ["restore", "import", "move", "alter", "materialize"];
+
+/** It is stored and shown, so it leaves out the values of settings that may be secrets. */
 export function commandOf(
   name: string,
   schema: z.ZodObject,
@@ -110,7 +117,7 @@ export function commandOf(
       });
     }
     const isArgument =
-      key === "ids" || key === (name === "restore" ? "word" : "name") || required.includes(key);
+      key === "ids" || key === (withNameOption.includes(name) ? "word" : "name") || required.includes(key);
     return [value].flat().flatMap((each) => [...(isArgument ? [] : [option]), shellWord(String(each))]);
   });
   return ["quorate", name, ...words].join(" ");

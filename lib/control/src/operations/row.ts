@@ -1,5 +1,5 @@
 /** A row of a table of operations, and the one way to perform it. */
-import { needServers } from "@quorate/common";
+import { needServers, redactText } from "@quorate/common";
 import { onBehalfOf } from "@quorate/proto/management.ts";
 import { z } from "zod";
 import { type Deployment, filesOf } from "../deployment/deployment.ts";
@@ -168,7 +168,35 @@ const auditedOperations: ReadonlySet<string> = new Set([
   "certs operator",
   "certs renew",
   "restore --database",
+  "database shard",
+  "import",
+  "move",
+  "alter",
+  "materialize",
+  "workflow switch",
+  "workflow reverse",
+  "workflow complete",
+  "workflow cancel",
+  "workflow password",
+  "rest on --roles-only",
+  "session end",
+  "session end-all",
 ]);
+
+/** The command for the audit trail, if the operation belongs there. It lacks URLs and SQL, which may hold secrets. */
+export async function auditedCommand(
+  name: string,
+  row: Row,
+  input: Record<string, unknown>,
+): Promise<string | undefined> {
+  const isPreview = input["dryRun"] === true || (name === "session end-all" && input["yes"] !== true);
+  if (!auditedOperations.has(name) || isPreview) {
+    return undefined;
+  }
+  const shown = Object.entries(input).filter(([key]) => !["url", "changes", "back", "query"].includes(key));
+  const { commandOf } = await import("../jobs/view.ts");
+  return redactText(commandOf(name.replace(/ --.*/, ""), row.input, Object.fromEntries(shown), {}));
+}
 
 /** Validates, finds the cluster, refuses, runs. */
 export function performRow(
@@ -211,15 +239,10 @@ export function performRow(
     });
     if (!isContinued && !isJob(row, cluster, input)) {
       const run = () => row.run(cluster, input, target);
-      if (!auditedOperations.has(name) || input["dryRun"] === true) {
+      const command = await auditedCommand(name, row, input);
+      if (command === undefined) {
         return run();
       }
-      const command = (await import("../jobs/view.ts")).commandOf(
-        name.replace(/ --.*/, ""),
-        row.input,
-        input,
-        {},
-      );
       return (await import("../status/events.ts")).audited(cluster, name.replace(/ .*/, ""), command, run);
     }
     const { runAsJob } = await import("../jobs/as-job.ts");

@@ -1,6 +1,7 @@
 /**
  * Copies a past database into the cluster, by a stream from pg_dump to pg_restore. CREATE DATABASE can't be rolled back,
- * so the copy has a name of ours, and admits only superusers, until it is complete.
+ * so the copy has a name of ours, and admits only superusers, until it is complete. Only then does it get its owner, who
+ * could otherwise open it and add a CHECK that pg_restore would evaluate as the superuser.
  */
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -57,7 +58,6 @@ async function stream(past: Past, database: string, encoding: string, attempt: A
         PGHOST: libpqHost(socketDirectory),
         PGPORT: String(port),
         PGUSER: "postgres",
-        PGAPPNAME: database,
         PGOPTIONS: `${plainSession} ${copySession}`,
       },
     });
@@ -74,13 +74,7 @@ async function stream(past: Past, database: string, encoding: string, attempt: A
   // Subscriptions would use the original's slots, and pg_cron exists in only one database of a cluster.
   const what = ["--no-subscriptions", "--exclude-extension=pg_cron", `--encoding=${encoding}`];
   const dump = start("pg_dump", past, ["--format=custom", "--compress=none", ...what, database]);
-  const load = start("pg_restore", attempt.leader, [
-    "--create",
-    "--exit-on-error",
-    "--no-tablespaces",
-    "-d",
-    "postgres",
-  ]);
+  const load = start("pg_restore", attempt.leader, ["--exit-on-error", "--no-tablespaces", "-d", database]);
   dump.stdout.on("data", (piece: Buffer) => attempt.sent(piece.length));
   // If the pipe breaks, the program that has ended says why.
   dump.stdout.pipe(load.stdin.on("error", () => undefined));
@@ -105,29 +99,34 @@ async function leaveOutRoles(past: pg.Client, present: string[]): Promise<void> 
   for (const { name } of gone) {
     await past.query(`drop owned by ${quoteIdentifier(name)}`);
   }
-  await past.query(
-    "delete from pg_db_role_setting where setrole in (select oid from pg_roles where rolname <> all ($1))",
-    [present],
-  );
 }
 
 const factsSql = `select pg_database_size(oid)::float8 as bytes, pg_encoding_to_char(encoding) as encoding,
-    pg_get_userbyid(datdba) as owner, datconnlimit as "connectionLimit"
+    pg_get_userbyid(datdba) as owner, datconnlimit as "connectionLimit",
+    format('lc_collate %L lc_ctype %L locale_provider ', datcollate, datctype) || case datlocprovider
+      when 'b' then format('builtin builtin_locale %L', datlocale)
+      when 'i' then concat(format('icu icu_locale %L', datlocale), ' icu_rules ' || quote_literal(daticurules))
+      else 'libc' end as locale
   from pg_database where datname = $1`;
 
-/** Access rules that name the original don't hold for the copy, so only its owner may connect. An import's route stays behind. */
-const closeSql = (name: string): string => `update pg_database set datistemplate = false, datconnlimit = 0,
-    datacl = array[makeaclitem(datdba, datdba, 'CREATE, CONNECT, TEMPORARY', false)] where datname = '${name}';
-  update pg_db_role_setting set setconfig = array(select line from unnest(setconfig) line where line !~ '^quorate_import[.]')`;
+/** An import's route stays behind. */
+const settingsSql = `select rolname, array_agg(line order by place) as lines
+  from pg_db_role_setting join pg_database d on d.oid = setdatabase left join pg_roles r on r.oid = setrole,
+    unnest(setconfig) with ordinality as config (line, place)
+  where datname = current_database() and line !~ '^quorate_import[.]' group by 1`;
+
+/** It leaves out the settings of a role that has been dropped. */
+const putSettingsSql = `insert into pg_db_role_setting (setdatabase, setrole, setconfig)
+  select d.oid, coalesce(r.oid, 0), $2::text[] from pg_database d left join pg_roles r on rolname = $1::text
+  where datname = current_database() and ($1::text is null or r.oid is not null)`;
 
 async function openPast(past: Past, database: string, name: string): Promise<PastPart> {
   const unfinished = unfinishedName();
   await using sessions = new CopySessions();
   const control = await sessions.open(past, "postgres");
-  const [{ bytes, encoding, owner, connectionLimit }] = (await control.query(factsSql, [database])).rows;
-  await control.query(
-    `alter database ${quoteIdentifier(database)} rename to ${unfinished}; ${closeSql(unfinished)}`,
-  );
+  const [{ bytes, encoding, owner, connectionLimit, locale }] = (await control.query(factsSql, [database]))
+    .rows;
+  await control.query(`alter database ${quoteIdentifier(database)} rename to ${unfinished}`);
   const inside = await sessions.open(past, unfinished);
   const extensions = await column(inside, "select extname from pg_extension");
   if (extensions.includes("timescaledb")) {
@@ -147,6 +146,7 @@ async function openPast(past: Past, database: string, name: string): Promise<Pas
     inside,
     "select oid::regclass from pg_class where (relkind, relpersistence) = ('r', 'u')",
   );
+  const settings = (await inside.query(settingsSql)).rows;
   const notes = [
     `Only ${owner} may connect to it, until you grant CONNECT to others. It has no subscriptions.`,
     ...(unlogged.length > 0 ? [`Its unlogged tables are empty: ${unlogged.join(", ")}.`] : []),
@@ -154,8 +154,9 @@ async function openPast(past: Past, database: string, name: string): Promise<Pas
   ];
   return {
     bytes,
+    // The WAL takes as much again.
+    peakBytes: 2 * bytes,
     async copy(attempt) {
-      await dropUnfinished(attempt.leader);
       // A signal must not cut these off, because the lock has to be free before the caller cleans up.
       await using own = new CopySessions();
       const live = await own.open(attempt.leader, "postgres");
@@ -165,18 +166,25 @@ async function openPast(past: Past, database: string, name: string): Promise<Pas
           await own.open(past, unfinished),
           await column(live, "select rolname from pg_roles"),
         );
+        await live.query(`create database ${unfinished} template template0 connection limit 0
+          encoding ${quoteLiteral(encoding)} ${locale}`);
+        const copy = await own.open(attempt.leader, unfinished);
+        for (const { rolname, lines } of settings) {
+          await copy.query(putSettingsSql, [rolname, lines]);
+        }
         await stream(past, unfinished, encoding, attempt);
         await live.query("select pg_terminate_backend(pid) from pg_stat_activity where datname = $1", [
           unfinished,
         ]);
+        // Access rules that name the original don't hold for the copy, so only its owner may connect.
         await live.query(`comment on database ${unfinished} is ${quoteLiteral(attempt.comment)};
+          revoke all on database ${unfinished} from public;
+          alter database ${unfinished} owner to ${quoteIdentifier(owner)};
           alter database ${unfinished} connection limit ${connectionLimit};
           alter database ${unfinished} rename to ${quoteIdentifier(name)}`);
         return notes;
       } finally {
-        // A CREATE DATABASE that is still running could otherwise commit after the clean-up.
-        const endSql = `select pg_terminate_backend(pid, 10000) from pg_stat_activity where application_name = '${unfinished}'`;
-        await live.query(`${endSql}; select pg_advisory_unlock_all()`).catch(() => undefined);
+        await live.query("select pg_advisory_unlock_all()").catch(() => undefined);
       }
     },
   };

@@ -17,6 +17,8 @@ export type Attempt = {
 /** A table or a database that the private server has, and that can be copied. */
 export interface PastPart {
   readonly bytes: number;
+  /** What a node's disk must hold until the copy is committed. */
+  readonly peakBytes: number;
   /** Returns the sentences that tell how the copy differs from the original. */
   copy(attempt: Attempt): Promise<readonly string[]>;
 }
@@ -28,7 +30,7 @@ export interface Part {
   readonly name: string;
   open(past: LocalServer & { readonly binDir: string }): Promise<PastPart>;
   commentOn(leader: LocalServer): Promise<string | undefined>;
-  /** Removes what a failed attempt has left in the cluster. */
+  /** Removes what a failed attempt has left in the cluster. Without it, the copy is one transaction. */
   cleanUp?(leader: LocalServer): Promise<void>;
 }
 

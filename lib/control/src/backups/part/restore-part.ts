@@ -4,7 +4,7 @@
  */
 import { formatBytes } from "@quorate/backup/backup-report.ts";
 import { lookForRestore } from "@quorate/backup/restore-data.ts";
-import { commonErrors, type DiskRoom, lackOfRoom, messageOf, sleep, withinRoom } from "@quorate/common";
+import { commonErrors, type DiskRoom, lackOfRoom, messageOf, sleep } from "@quorate/common";
 import { type LocalServer, localQuery, ownSession } from "@quorate/common/postgres/local-sql.ts";
 import type { SidecarConfig } from "@quorate/config/sidecar-config.ts";
 import { manage } from "@quorate/proto/management.ts";
@@ -30,6 +30,7 @@ import {
   showPlan,
   targetOf,
 } from "../restore.ts";
+import { attemptsAt } from "./attempts.ts";
 import { databasePart } from "./database-copy.ts";
 import { type Part, type PastPart, withShards } from "./part.ts";
 import { roomFor, startPastServer } from "./past-server.ts";
@@ -67,16 +68,15 @@ function onLeader<T>(
   );
 }
 
-/** Returns a function that measures the node with the least free space. Its later calls take a while. */
-function fullestDisk({ file }: Shard, signal: AbortSignal): () => Promise<DiskRoom> {
+/** Returns a function that measures the nodes' disks. Its later calls take a while. */
+function disksOf({ file }: Shard, signal: AbortSignal): () => Promise<DiskRoom[]> {
   let calls = 0;
   return async () => {
     await sleep(calls++ === 0 ? 0 : measureMs, signal);
     const asked = file.nodes.map((node) =>
       manage(grpcAddress(node), "describe", {}, 5_000).catch(() => undefined),
     );
-    const disks = (await Promise.all(asked)).flatMap((described) => described?.disk ?? []);
-    return disks.toSorted((a, b) => a.freeBytes - b.freeBytes)[0] ?? { totalBytes: 0, freeBytes: 0 };
+    return (await Promise.all(asked)).flatMap((described) => described?.disk ?? []);
   };
 }
 
@@ -90,17 +90,9 @@ async function copyIn(cluster: Shard, part: Part, past: PastPart, comment: strin
     }
     sentBytes += bytes;
   };
-  const attempt = async (leader: LocalServer, signal: AbortSignal): Promise<readonly string[]> =>
-    (await part.commentOn(leader)) === comment ? [] : past.copy({ leader, signal, comment, sent });
-  // The WAL takes as much again.
-  const room = { what: "the copy", directory: "the directory of each node", bytes: 2 * past.bytes };
   const ended = new AbortController();
-  const copying = withinRoom(
-    room,
-    stop,
-    (signal) => onLeader(cluster, (leader) => attempt(leader, signal), signal),
-    fullestDisk(cluster, ended.signal),
-  );
+  const attempt = attemptsAt(part, past, disksOf(cluster, ended.signal));
+  const copying = onLeader(cluster, (leader) => attempt({ leader, signal: stop, comment, sent }), stop);
   try {
     return await showing(() => `sent ${formatBytes(sentBytes)}`, copying);
   } catch (error) {

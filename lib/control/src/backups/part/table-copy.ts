@@ -21,7 +21,7 @@ import {
   unfinishedName,
   withShards,
 } from "./part.ts";
-import { isSameType, readTable, type TableFacts } from "./table-facts.ts";
+import { exposedColumnsSql, isSameType, readTable, type TableFacts } from "./table-facts.ts";
 
 /** All but the database are quoted. `bare` is the copy's name without its schema. */
 type Names = {
@@ -124,7 +124,14 @@ async function copyTable(
   // The rows of an unlogged table reach no subscriber or change feed, not even when it becomes logged.
   await live.query(`begin; create schema ${workshop} authorization ${role};
     create unlogged table ${table} (${definitions.join(", ")});
-    alter table ${table} owner to ${role}; grant all on ${table} to ${role}; ${asOwner}`);
+    alter table ${table} owner to ${role}; grant all on ${table} to ${role}`);
+  for (const name of await column(live, exposedColumnsSql, [table])) {
+    await live.query(`alter table ${table} alter ${name} type text using null`);
+    notes.push(
+      `The column ${name} is text, because an ordinary role's checks on its type would run as ${owner}.`,
+    );
+  }
+  await live.query(asOwner);
   const encoding = `(encoding ${quoteLiteral(facts.encoding)})`;
   const list = facts.columns.map(({ name }) => name).join(", ");
   const rows = await pipeRows(
@@ -209,6 +216,8 @@ export async function tablePart(
       const facts = await readTable(await reading.open(past, database), names.original, own);
       return {
         bytes: facts.bytes,
+        // SET LOGGED writes the table again, and its WAL, while the unlogged file stays until the commit.
+        peakBytes: 3 * facts.bytes,
         // A domain's check may call a function that has changed, and a value may name an object that is gone.
         copy: (attempt) =>
           copyTable(past, names, facts, attempt, true).catch((error: unknown) =>

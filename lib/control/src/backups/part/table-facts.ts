@@ -110,14 +110,25 @@ export async function readTable(past: pg.Client, table: string, bare: string): P
   };
 }
 
-/** One line for each type that a type is made of, and for each label of an enum. */
-const definitionSql = `with recursive parts (oid) as (
-    select to_regtype($1)::oid
+/** A type, and those that it is made of. */
+const partsSql = (type: string): string => `with recursive parts (oid) as (
+    select ${type}
     union
     select unnest(array[typelem, typbasetype]
       || array(select atttypid from pg_attribute where attrelid = typrelid and attnum > 0)
       || array(select rngsubtype from pg_range where t.oid in (rngtypid, rngmultitypid)))
-    from parts join pg_type t using (oid))
+    from parts join pg_type t using (oid))`;
+
+/** The columns of a superuser's table into whose types an ordinary role can put a CHECK, at any time. */
+export const exposedColumnsSql = `select quote_ident(own.attname) from pg_attribute own join pg_class c on c.oid = own.attrelid
+  where c.oid = $1::regclass and own.attnum > 0 and (select rolsuper from pg_roles where oid = c.relowner)
+    and exists (${partsSql("own.atttypid")}
+      select from parts join pg_type using (oid) join pg_roles r on r.oid = typowner
+      where typtype in ('d', 'c') and not rolsuper)
+  order by own.attnum`;
+
+/** One line for each part of a type, and for each label of an enum. */
+const definitionSql = `${partsSql("to_regtype($1)::oid")}
   select row(t.oid::regtype, typtype, format_type(typbasetype, typtypmod), typnotnull, enumlabel,
     array(select row(attname, format_type(atttypid, atttypmod)) from pg_attribute
       where attrelid = typrelid and attnum > 0 and not attisdropped order by attnum),
