@@ -159,14 +159,25 @@ for (const role of ["leader", "follower"]) {
     }
     const pid = cluster.pid(id);
     const hasStopped = (): boolean => !cluster.net.pids(id).includes(pid);
+    const other = cluster.ids.find((each) => each !== id) ?? "";
+    const worker = await open(test, at(5432, { host: findNode(cluster.open, other).host }));
     const sinceMs = performance.now();
+    const goesOn = (): boolean => !hasStopped() && performance.now() - sinceMs < 120_000;
+    const work = async (): Promise<void> => {
+      while (goesOn()) {
+        for (const sql of ["begin", `insert into ${role} values (0)`, "select pg_sleep(4)", "commit"]) {
+          await worker.query(sql);
+        }
+      }
+    };
+    const worked = work().catch(String);
     cluster.signal([pid], "SIGTERM");
     // This is longer than the wait for the balancer and `drainMs` together.
     const finished = Promise.allSettled(
       [...writers, ...readers].map((client) => client.query("select pg_sleep(13); commit")),
     );
     const errors: string[] = [];
-    while (!hasStopped() && performance.now() - sinceMs < 120_000) {
+    while (goesOn()) {
       await ask(at(writes), `insert into ${role} values (0)`).catch((error) => errors.push(String(error)));
       await sleep(100);
     }
@@ -176,6 +187,7 @@ for (const role of ["leader", "follower"]) {
       (await finished).filter(({ status }) => status === "rejected"),
       [],
     );
+    test.equal(await worked, undefined, "a worker always has a transaction open");
     test.same(errors, [], "new clients go elsewhere");
     test.match(
       service.output,

@@ -1,5 +1,8 @@
 // needs: postgres
 /** The cluster's own roles and second passwords, on one node. tests/long/{superuser,secrets}.ts change the leader, too. */
+import { writeFileSync } from "node:fs";
+import path from "node:path";
+import { poll } from "@quorate/common";
 import { gatewayUrl } from "@quorate/control/providers/local/files.ts";
 import { withClient } from "@quorate/lab/checkers/contents.ts";
 import { done, TestCluster } from "@quorate/lab/clusters/cluster.ts";
@@ -108,5 +111,35 @@ await t.test("own roles need their password, although their lines say trust", as
     test.same((await enter(cluster.secret(`${name}.password`))).rows, [
       { system_user: `scram-sha-256:${login.user}` },
     ]);
+  }
+});
+
+await t.test("an operator's lines that ask for a password admit nobody without it", async (test) => {
+  await ask(
+    cluster,
+    "n1",
+    "create role bare login replication; create role keyed login replication password 'key'",
+  );
+  const lines = path.join(cluster.dir, "lines.conf");
+  writeFileSync(
+    lines,
+    "host replication bare,keyed all scram-sha-256\nhost all bare,keyed all scram-sha-256\n",
+  );
+  await done(test, cluster, "login", "rules", "--hba", lines);
+  const { host, ports } = cluster.node("n1");
+  for (const replication of ["true", "database", "false"]) {
+    const enter = (user: string, password: string): Promise<string> => {
+      const login = { host, port: ports.postgres, database: "postgres", user, password, replication };
+      return withClient(login, async () => "in").catch(({ code }) => String(code));
+    };
+    await poll(async () => (await enter("keyed", "key")) === "in", {
+      what: "the lines to count",
+      timeoutMs: 30_000,
+    });
+    test.same(
+      [await enter("keyed", "wrong"), await enter("bare", "any")],
+      wrong,
+      `replication=${replication}`,
+    );
   }
 });

@@ -112,7 +112,7 @@ export async function assembleParts(context: NodeContext, controls: Controls) {
     retire: async () => {
       node.watchers.end();
       await list.end("retire");
-      await stopAsPlanned(node, recordStore.peers, false, async () => shutdown.abort());
+      await stopAsPlanned(node, recordStore.peers, { alone: false, shutdown });
     },
     restart,
     logger,

@@ -19,10 +19,11 @@ import { askLeader, changeAsPlanned } from "@quorate/proto/coordination/hand-ove
 import { awaitCopies, listSlots } from "@quorate/proto/coordination/slot-list.ts";
 import { waitingSegmentsIn } from "./backup/archive-watch.ts";
 import { openSession } from "./cluster/cohort-changes.ts";
+import { longPauseMs } from "./drain.ts";
 import { meetsRule } from "./roles.ts";
 import type { SidecarNode } from "./sidecar-node.ts";
 
-/** These times are short because `docker stop` waits for only ten seconds. A busy host gets more. */
+/** These times are short, so that a stop without open transactions fits the ten seconds of `docker stop`. A busy host gets more. */
 const hearMs = 1_000;
 const handOverMs = 6_000;
 /**
@@ -32,7 +33,8 @@ const handOverMs = 6_000;
 const checkpointMs = 1_500;
 /** For the copy of a slot that was made a moment ago. */
 const copiesMs = 2_000;
-const options = { quiesceTimeoutMs: 1_000, catchUpTimeoutMs: 1_000 };
+const shortPauseMs = 1_000;
+const catchUpTimeoutMs = 1_000;
 /** The followers' streams also end when the last checkpoint has got its quorum. Then Postgres ends within this time. */
 const lastStepsMs = 500;
 /**
@@ -75,7 +77,12 @@ function isDispensable(session: CohortSession, own: NodeStatus): boolean {
   return changeProblem(session.observation().rulesets, new Set(others.map(({ node }) => node))) === null;
 }
 
-async function handOver(session: CohortSession, node: SidecarNode, own: NodeStatus): Promise<void> {
+async function handOver(
+  session: CohortSession,
+  node: SidecarNode,
+  own: NodeStatus,
+  quiesceTimeoutMs = shortPauseMs,
+): Promise<void> {
   const flushed = new Map(session.statuses().map((status) => [status.node, status.flushedLsn ?? noLsn]));
   const [to] = successors(session.observation(), own.node, flushed);
   if (to === undefined || !isDispensable(session, own)) {
@@ -94,6 +101,7 @@ async function handOver(session: CohortSession, node: SidecarNode, own: NodeStat
   const lost =
     losses.length === 0 ? "" : `; ${to} lacks the slots ${losses.map(({ name }) => name).join(", ")}`;
   const reason = `${own.node} is asked to stop${lost}`;
+  const options = { quiesceTimeoutMs, catchUpTimeoutMs };
   const request = { leader: own.node, term: own.term, to, reason, options };
   const problem = await changeAsPlanned(session, request, (line) => node.logger.info(line));
   if (problem === undefined) {
@@ -124,30 +132,44 @@ export async function handOverLeadership(node: SidecarNode, peers: readonly stri
   }
 }
 
-/**
- * `alone` means that the other nodes continue, so a leader hands over. `clientsGone` waits until this node's own
- * gateway has stopped.
- */
+type Stop = {
+  /** The other nodes continue, so a leader hands over. */
+  readonly alone: boolean;
+  /** The result of the drain. */
+  readonly pausesLong?: boolean;
+  /** Settles when this node's own gateway has stopped. */
+  readonly clientsGone?: Promise<unknown>;
+  /** Ends the node's servers. A leader must answer its coordinator until it has handed over. */
+  readonly shutdown: AbortController;
+};
+
 export async function stopAsPlanned(
   node: SidecarNode,
   peers: readonly string[],
-  alone: boolean,
-  clientsGone: () => Promise<void>,
+  { alone, pausesLong, clientsGone, shutdown }: Stop,
 ): Promise<void> {
   node.supervisor.startNoMore();
+  if (node.status().inRecovery) {
+    await clientsGone;
+  }
+  // A follower may have been elected meanwhile.
   const own = node.status();
   if (own.inRecovery || peers.length === 0) {
-    await clientsGone();
+    await clientsGone;
+    shutdown.abort();
     return node.end("stop");
   }
   const session = openSession(own, peers, node.logger);
   const moreMs = 4 * Math.min(5_000, strainOf(own.delays));
   await hearOthers(session, hearMs + moreMs);
   if (alone && own.state === "leader") {
-    const inVain = session.waitFor(() => !isDispensable(session, own) || undefined, handOverMs + moreMs);
-    await Promise.race([handOver(session, node, own), inVain]);
+    const pauseMs = pausesLong ? longPauseMs : shortPauseMs;
+    const withinMs = handOverMs + moreMs + pauseMs - shortPauseMs;
+    const inVain = session.waitFor(() => !isDispensable(session, own) || undefined, withinMs);
+    await Promise.race([handOver(session, node, own, pauseMs), inVain]);
   }
-  await clientsGone();
+  await clientsGone;
+  shutdown.abort();
   const ended = node.end("stop");
   const watch = async (): Promise<void> => {
     if (await session.waitFor(() => !meetsRule(own, followersOf(session, own)) || undefined, 86_400_000)) {

@@ -87,9 +87,11 @@ async function stopNode(
   why: string,
 ): Promise<void> {
   const leavesPostgres = why === "restart" || config.onTerminate === "leave";
-  if (!leavesPostgres && why !== "SIGUSR2") {
+  const alone = why !== "SIGUSR2";
+  let pausesLong = false;
+  if (!leavesPostgres && alone) {
     node.supervisor.startNoMore();
-    await drain.run(status, postgres);
+    pausesLong = await drain.run(status, postgres);
     pooler?.expectStop();
   }
   const partsEnded = list.end(why === "restart" ? "restart" : "stop");
@@ -99,11 +101,8 @@ async function stopNode(
     await partsEnded;
     await node.end("leave");
   } else {
-    // A leader hands over while the parts end, and must answer its coordinator until then.
-    await stopAsPlanned(node, recordStore.peers, why !== "SIGUSR2", async () => {
-      await partsEnded;
-      shutdown.abort();
-    });
+    // A leader hands over while the parts end.
+    await stopAsPlanned(node, recordStore.peers, { alone, pausesLong, clientsGone: partsEnded, shutdown });
   }
   await twinStopped;
   list.close();

@@ -29,6 +29,7 @@ export async function containerSite(
   const switchOn = (machine: string): string[] => [
     ...["run", "--rm", `--name=${nameOf(machine)}`, `--network=${network}`, `--ip=${address(machine)}`],
     ...[`--volume=${nameOf(machine)}:${home}`, `--workdir=${home}`, `--env=HOME=${home}`],
+    "--stop-timeout=120",
   ];
   return {
     address,
