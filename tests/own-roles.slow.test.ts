@@ -120,6 +120,7 @@ await t.test("an operator's lines that ask for a password admit nobody without i
     "n1",
     "create role bare login replication; create role keyed login replication password 'key'",
   );
+  await ask(cluster, "n1", "grant connect on database postgres to bare, keyed");
   const lines = path.join(cluster.dir, "lines.conf");
   writeFileSync(
     lines,
