@@ -83,12 +83,17 @@ t.test("the second apply changes nothing", async (t) => {
   t.match(await on.done(1, ["events"]), "quorate apply: password shop: (none) -> a secret");
   const again = await apply(declared, "--json");
   t.same(jsonIn(again.output), { changed: false, changes: [], pending: [], unlisted: [] });
+  t.match(await apply("rest: { roles: [member], settings: { maxRows: 7 } }"), {
+    code: 0,
+    output: /^1 change:/,
+  });
+  t.match(await on.done(1, ["rest", "show"]), "database = shop", "REST keeps what the file leaves out");
 });
 
 t.test("a restart waits for its window", async (t) => {
   mkdirSync(backups);
   chmodSync(backups, 0o777);
-  const later = `${declared.replace("16MB", "16MB\n    shared_buffers: 80MB")}backup:\n  url: ${backups}\n`;
+  const later = `${declared.replace("16MB", "20MB\n    shared_buffers: 80MB")}backup:\n  url: ${backups}\n`;
   const starts = () =>
     Promise.all([1, 2, 3].map((each) => on.sql(each, "select pg_postmaster_start_time()")));
   const before = await starts();
@@ -117,7 +122,7 @@ t.test("an export changes nothing, and only --prune removes", async (t) => {
     "postgres: { settings: { shared_buffers: 80MB } }\nroles: [{ name: analyst }]\ndatabases: [{ name: shop, owner: analyst }]";
   t.match(await apply(less, "--dry-run"), {
     code: 2,
-    output: /^1 change:.*--prune:.*setting work_mem: 16MB -> \(default\)/s,
+    output: /^1 change:.*--prune:.*setting work_mem: 20MB -> \(default\)/s,
   });
   t.match(await apply(less, "--prune"), { code: 0 });
   t.same(await on.sql(1, "select pg_has_role('analyst', 'pg_monitor', 'member')"), [false]);
@@ -128,4 +133,14 @@ t.test("an export changes nothing, and only --prune removes", async (t) => {
     pending: [],
     unlisted: [],
   });
+});
+
+t.test("a revoked role stays locked out", async (t) => {
+  const mayLogin = () => on.sql(1, "select rolcanlogin from pg_roles where rolname = 'analyst'");
+  await on.done(1, ["login", "allow", "analyst", "ldap"]);
+  const kept = "postgres: { settings: { shared_buffers: 80MB } }";
+  t.match(await apply(`${kept}\nroles: [{ name: analyst, createdb: true }]`, "--prune"), { code: 0 });
+  t.same(await mayLogin(), [false], "after a change of its attributes");
+  t.match(await apply("roles: [{ name: analyst, passwordEnv: SHOP_PASSWORD }]"), { code: 0 });
+  t.same(await mayLogin(), [false], "after a new password");
 });

@@ -48,7 +48,7 @@ await t.test("settings are tried before they replace those that work", async (te
     command("login", "oauth", url, "--audience", audience, "--ca-file", caFile, ...more);
   test.match(await use(`${issuer}-later`), {
     code: 0,
-    stderr: /status 404\. The settings are stored anyway/,
+    stderr: /status 404\. The settings are accepted/,
   });
   const good = await use(issuer);
   test.equal(good.code, 0, good.stderr);

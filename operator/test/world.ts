@@ -5,7 +5,7 @@ import { bundlesIn, withBundles } from "@quorate/config/bundles/list.ts";
 import type { RecordedPreference } from "@quorate/config/leadership.ts";
 import { rulesetFor } from "@quorate/config/policy-text.ts";
 import { changeProblem, nodeId, preferredTo, type Ruleset } from "@quorate/consensus";
-import { recordedLogins } from "@quorate/control/declared/schema.ts";
+import { defaultAttributes, type Role, recordedLogins, role } from "@quorate/control/declared/schema.ts";
 import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import { settingsOf, usablePart, whyRefused } from "../src/decide/accept.ts";
 import {
@@ -113,6 +113,7 @@ export class World {
   #given: Record<string, unknown> | undefined;
   #waits: readonly string[] = [];
   #hasBackupSecret = false;
+  readonly #roles = new Map<string, Role>();
   readonly cohorts = new Map<string, Cohort>();
   /** Of each pod. The image "broken" doesn't start, and "0.1" and "0.4" are of those releases. */
   readonly #images = new Map<string, string | undefined>();
@@ -314,6 +315,11 @@ export class World {
       }
     } else if (action?.kind === "wake") {
       this.isSuspended = false;
+    } else if (action?.kind === "role") {
+      const now = { ...defaultAttributes, ...this.#roles.get(action.role.name), ...action.role };
+      const wanted = role.parse(this.roster.spec.roles.find(({ name }) => name === now.name));
+      assert.deepEqual(now, { ...defaultAttributes, ...wanted }, "a role keeps what has left the spec");
+      this.#roles.set(now.name, now);
     } else if (action?.kind === "record") {
       this.cohorts.get(action.shard)?.recordedIds.push(action.node.id);
     } else if (action?.kind === "prefer") {

@@ -1,7 +1,7 @@
 // needs: postgres
 // timeout: 45 minutes
 /** Backups are added to local clusters and moved, and the clusters are branched. */
-import { readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { freePortRange, poll, sleep } from "@quorate/common";
 import { loadNodeConfig } from "@quorate/config/cluster-backup.ts";
 import { backupsOf } from "@quorate/control/backups/backup.ts";
@@ -39,6 +39,7 @@ test("one shard", async (t) => {
     const failed = await quorate("backup", "set", place("unmounted/backups"), "--dir", cluster.dir);
     t.match(failed, { stderr: /n\d can't use .*Mount or make .*The backups stay as they are/s });
     t.match(await run("backup", "set", place("first"), "--dry-run"), /restart each Postgres/);
+    t.notOk(existsSync(place("first")), "a dry run leaves no directory");
     t.equal((await cluster.picture()).backup, null);
   });
 

@@ -33,7 +33,7 @@ const is = "OPERATOR(pg_catalog.=)";
 const among = (names: readonly string[]): string => `${is} ANY ('{${names.join()}}'::pg_catalog.name[])`;
 
 /** Whoever has one of them can get at a node's files, or at the passwords. */
-const privilegedRoles = [
+export const privilegedRoles: readonly string[] = [
   "pg_execute_server_program",
   "pg_read_server_files",
   "pg_write_server_files",

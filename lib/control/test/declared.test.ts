@@ -10,10 +10,17 @@ import t from "tap";
 import { planBackups, readChange } from "../src/backups/backup-change.ts";
 import { declarationOf, yamlOf } from "../src/declared/export.ts";
 import { readDeclaredFile } from "../src/declared/file.ts";
-import { backupChangeOf, isRemovable, presentItems, wantedItems } from "../src/declared/items.ts";
+import {
+  backupChangeOf,
+  changedAttributes,
+  isRemovable,
+  presentItems,
+  staysLocked,
+  wantedItems,
+} from "../src/declared/items.ts";
 import type { ClusterState, ShardState } from "../src/declared/observe.ts";
-import { differencesOf, lineOf, planChanges } from "../src/declared/plan.ts";
-import { defaultAttributes } from "../src/declared/roles.ts";
+import { differencesOf, lineOf, planChanges, settingItems, withoutRestarts } from "../src/declared/plan.ts";
+import { defaultAttributes } from "../src/declared/schema.ts";
 import { settingLines } from "../src/settings/settings.ts";
 
 const dir = mkdtempSync(path.join(tmpdir(), "quorate-"));
@@ -37,6 +44,7 @@ const home: ShardState = {
     "quorate_extensions.bundles": `pgvector:17:${"0".repeat(64)}`,
   },
   previousSettings: null,
+  hasUnfinishedBackups: false,
   loginRoles: [{ name: "ada", method: "ldap" }],
 };
 
@@ -57,6 +65,7 @@ const state: ClusterState = {
       memberOf: ["Read Ers"],
     },
     { ...defaultAttributes, name: "ada", verifier: null },
+    { ...defaultAttributes, name: "pg_read_server_files", verifier: null, login: false },
   ],
   databases: [
     { name: "postgres", owner: "postgres", locale: "C.UTF-8" },
@@ -176,6 +185,90 @@ t.test("an interrupted apply is finished", async (t) => {
     shards: [{ ...home, previousSettings: { ...home.settings, work_mem: "1MB" } }],
   };
   t.same(planned(text, { cluster: open }), ["setting work_mem: 8MB is stored, but not yet in force"]);
+  const stale: ClusterState = { ...state, shards: [home, { ...home, hasUnfinishedBackups: true }] };
+  t.match(planned("backup: { url: s3://b/p }", { cluster: stale }), [/^backup: .* not yet in force$/s]);
+});
+
+t.test("a revoked role isn't let in again", async (t) => {
+  t.match(planned("roles: [{ name: shop, createdb: true }]", { prune: true }), { 1: /^role shop memberOf/ });
+  const file = readDeclaredFile(path.join(dir, "cluster.yaml"), {});
+  const changes = planChanges(wantedItems(file, state, true), presentItems(state), () => false);
+  t.strictSame(changes.map(changedAttributes), [{ name: "shop", memberOf: [] }], "LOGIN isn't sent");
+  const revoked = { ...state, roles: state.roles.map((each) => ({ ...each, login: false })) };
+  t.same([staysLocked(file, state, "shop"), staysLocked(file, revoked, "shop")], [false, true]);
+});
+
+t.test("a second apply without restarts has nothing to do", async (t) => {
+  const wanted = { work_mem: "8MB", shared_buffers: "1GB" };
+  function divided(stored: typeof home.settings, previous: typeof home.previousSettings): string[][] {
+    const changes = planChanges(settingItems(wanted), [settingItems(stored, previous)], () => false);
+    const { due, waiting } = withoutRestarts(
+      changes,
+      new Set(changes.filter(({ name }) => name !== "work_mem")),
+    );
+    return [due, waiting].map((each) => each.map(({ name }) => name));
+  }
+  t.same(divided({}, null), [["work_mem", "shared_buffers"], ["shared_buffers"]]);
+  t.same(divided(wanted, {}), [[], ["shared_buffers"]]);
+  t.same(
+    divided(wanted, { shared_buffers: "1GB" }),
+    [["work_mem"], []],
+    "a rollout that can end is finished",
+  );
+});
+
+t.test("REST keeps the settings that the file leaves out", async (t) => {
+  const text = "rest: { roles: [Read Ers] }";
+  t.same(planned(text), []);
+  t.match(planned(text, { prune: true }).join("\n"), "rest settings.database: shop -> app");
+});
+
+t.test("a bucket that stays in its place keeps the options that the file doesn't name", async (t) => {
+  const repository = { ...Object(bucket.settings["repository"]), kmsKeyId: "k", caFile: "s3-ca.pem" };
+  const change = { settings: { repository }, secrets: { ...bucket.secrets, s3Authority: "pem" } };
+  const present = planBackups("main", noBackups, change).access;
+  const cluster = { ...state, backups: { ...noBackups, present } };
+  const withKeys = (url: string, env: Record<string, string>) =>
+    planned(`backup: { url: "${url}", secretEnv: [${Object.keys(env)}] }`, { env, cluster });
+  t.same(withKeys("s3://b/p", keys), []);
+  t.same(withKeys("s3://b/p?region=eu-west-1", { ...keys, AWS_SECRET_ACCESS_KEY: "another" }), [
+    "backup: the old secret -> a new secret",
+  ]);
+  t.same(withKeys("s3://b/p?kms-key=l", { AWS_ENDPOINT_URL: "https://new.example.test" }), [
+    "backup repository.endpoint: s3.example.test -> new.example.test",
+    "backup repository.kmsKeyId: k -> l",
+  ]);
+  t.same(planned("backup: { url: s3://b/p?region=us-east-1 }", { cluster }), [
+    "backup repository.region: eu-west-1 -> us-east-1",
+  ]);
+});
+
+t.test("privileges that a later step would refuse are refused at once", async (t) => {
+  const logins = (name: string) =>
+    `logins: { ldap: ${JSON.stringify(state.logins.settings.ldap)}, roles: [{ name: ${name}, method: ldap }] }`;
+  const boss = "{ name: boss, superuser: true }";
+  for (const [text, expected] of [
+    [
+      `roles: [{ name: bo, memberOf: [pg_read_server_files] }]\n${logins("bo")}`,
+      /:2: .*bo .*keep a password/,
+    ],
+    [`roles: [${boss}, { name: Read Ers, memberOf: [boss] }]\n${logins("shop")}`, /:2: .*keep a password/],
+    [`roles: [${boss}, { name: ada, memberOf: [boss] }]\n${logins("ada")}`, /:2: .*keep a password/],
+    [`roles: [${boss}]\nrest: { roles: [boss] }`, /:2: rest: boss .*superuser/],
+    [`roles: [${boss}]\nrest: { settings: { anonRole: boss } }`, /:2: rest: boss .*superuser/],
+    ["roles: [{ name: Read Ers, memberOf: [shop] }]", /:1: .*member of itself/],
+  ] as const) {
+    t.throws(() => planned(text), expected, text);
+  }
+  const roles = state.roles.map((each) =>
+    each.name === "ada" ? { ...each, memberOf: ["pg_read_server_files"] } : each,
+  );
+  const cluster = { ...state, roles };
+  t.same(
+    planned(yamlOf(declarationOf(cluster)), { cluster }),
+    [],
+    "what a cluster has already is no mistake",
+  );
 });
 
 t.test("a mistake names its line, and never a secret", async (t) => {

@@ -16,6 +16,7 @@ import {
   settingItems,
   settingsCall,
 } from "@quorate/control/declared/plan.ts";
+import { defaultAttributes, role } from "@quorate/control/declared/schema.ts";
 import { type Roster, type Shard, withDone, withoutDone } from "../roster.ts";
 import { settingsOf } from "./accept.ts";
 import type { Facts, LeaderFacts, Step, Steps } from "./facts.ts";
@@ -55,13 +56,22 @@ function presentItems({ spec, done, settingNames }: Roster, leader: LeaderFacts)
 }
 
 function stepFor({ roster: { spec } }: Facts, change: Change, leaders: readonly LeaderFacts[]): Step {
-  const { kind, name, to } = change;
+  const { kind, name, from, to } = change;
   const key = keyOf(change);
   const note = (roster: Roster): Roster =>
     to === undefined ? withoutDone(roster, key) : withDone(roster, key, to === true ? "listed" : String(to));
   switch (kind) {
-    case "role":
-      return { reason: "Role", text: `Giving the role ${name} its password`, action: { kind, name }, note };
+    case "role": {
+      const wanted = role.parse(spec.roles.find((each) => each.name === name));
+      // An attribute that has left the spec gets its default.
+      const former = JSON.parse(/\{.*/s.exec(String(from))?.[0] ?? "{}");
+      const resets = Object.entries(defaultAttributes).filter(
+        ([each]) => each in former && !(each in wanted),
+      );
+      const more = resets.length === 0 ? "" : `, and resetting ${resets.map(([each]) => each).join(", ")}`;
+      const action = { kind, role: { ...Object.fromEntries(resets), ...wanted } };
+      return { reason: "Role", text: `Giving the role ${name} its password${more}`, action, note };
+    }
     case "database": {
       const { locale } = spec.databases.find((each) => each.name === name) ?? {};
       const action = { kind, name, owner: String(to), ...(locale && { locale }) };

@@ -3,6 +3,7 @@
 import type { RecordedPreference } from "@quorate/config/leadership.ts";
 import type { Settings } from "@quorate/config/postgres-settings.ts";
 import type { Ruleset } from "@quorate/consensus";
+import type { Role } from "@quorate/control/declared/schema.ts";
 import type { JobStatus } from "@quorate/control/jobs/view.ts";
 import type { Call } from "@quorate/control/operations/index.ts";
 import type { Roster, RosterNode, Shard } from "../roster.ts";
@@ -87,7 +88,7 @@ export type Action =
   | { readonly kind: "storeSettings"; readonly shard: string; readonly settings: Settings }
   /** An eviction respects the budget, so it can't meet a drain. `isRolling`: the leader will restart, too. */
   | { readonly kind: "evict" | "delete"; readonly node: string; readonly isRolling?: true }
-  | { readonly kind: "role"; readonly name: string }
+  | { readonly kind: "role"; readonly role: Role }
   | { readonly kind: "database"; readonly name: string; readonly owner: string; readonly locale?: string }
   /** All at the same time. */
   | { readonly kind: "together"; readonly actions: readonly Action[] }

@@ -3,7 +3,7 @@ import { codeOf, messageOf } from "@quorate/common";
 import { repositoryPlace } from "@quorate/config/cluster-backup.ts";
 import { replacing } from "@quorate/config/logins-config.ts";
 import { restConfigSchema } from "@quorate/config/rest-config.ts";
-import { recordedLogins, role } from "@quorate/control/declared/schema.ts";
+import { recordedLogins } from "@quorate/control/declared/schema.ts";
 import type { Call } from "@quorate/control/operations/index.ts";
 import { outcomeIn, resultOf } from "@quorate/control/worker.ts";
 import type { Action } from "../decide/facts.ts";
@@ -172,15 +172,11 @@ export async function perform(
       const pod = look.nodePods.get(action.node);
       return pod && (action.kind === "evict" ? owned.api.evict(pod) : owned.api.delete("Pod", pod));
     }
-    case "role": {
-      const input = {
-        role: role.parse(look.facts.roster.spec.roles.find(({ name }) => name === action.name)),
-      };
+    case "role":
       return database.perform(
-        { name: "apply --role", input },
-        { stdin: look.passwords.get(action.name) ?? "", timeoutMs },
+        { name: "apply --role", input: { role: action.role } },
+        { stdin: look.passwords.get(action.role.name) ?? "", timeoutMs },
       );
-    }
     case "database": {
       const { kind: _, ...input } = action;
       const present = await database.perform({ name: "database list", input: {} }, { timeoutMs });

@@ -99,7 +99,7 @@ export class ObjectSync {
         // Applications learn of a user's password only when it works. A random one has no other place.
         const isDue =
           !("passwordSecret" in role) ||
-          done[`role ${role.name}`] === passwordPrint(keys, role.name, password);
+          done[`role ${role.name}`]?.startsWith(passwordPrint(keys, role.name, password)); // its attributes follow
         if (isDue) {
           await keepAccount(owned, spec, {
             username: role.name,

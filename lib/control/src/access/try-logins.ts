@@ -74,7 +74,7 @@ export async function trySettings(
   const failed = results.filter(({ problem }) => problem !== undefined);
   for (const [problem, same] of Map.groupBy(failed, (each) => each.problem)) {
     warn(
-      `${same.map(({ id }) => id).join(", ")} can't use ${services[name]}: ${problem}. The settings are stored anyway, because no working settings are replaced.`,
+      `${same.map(({ id }) => id).join(", ")} can't use ${services[name]}: ${problem}. The settings are accepted, because they replace no working ones.`,
     );
   }
 }

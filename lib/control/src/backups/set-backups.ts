@@ -65,6 +65,13 @@ const ownAttemptAfterMs = 20_000;
 const askUsed = (node: ClusterNode): Promise<ReplyOf<"usedBackups">> =>
   manage(grpcAddress(node), "usedBackups", {}, askTimeoutMs);
 
+/** Whether a node that answers lacks the stored settings, or needs a restart before it archives. */
+export async function hasUnfinishedBackups(shard: Shard): Promise<boolean> {
+  const { present, revision } = await askLeader(shard, "backupSettings", { needsKey: false });
+  const asked = present === null ? [] : shard.file.nodes.map((node) => askUsed(node).catch(() => undefined));
+  return (await Promise.all(asked)).some((used) => used && (used.needsRestart || used.revision !== revision));
+}
+
 /** Of the nodes that answer. */
 async function answering({ file }: Shard): Promise<ClusterNode[]> {
   const asked = file.nodes.map((node) =>
@@ -277,15 +284,16 @@ export async function setBackups(home: Shard, change: BackupChange, options: Set
     await makeLastPoint(home);
   }
   // All shards at once: a common restore point needs a backup of each in its present repository.
+  // Home comes last, so settings that it has are on all shards.
   const revisions = new Map<ShardPlan, string | null>();
-  for (const plan of plans) {
+  for (const plan of plans.toReversed()) {
     const { shard, access, before } = plan;
     betweenSteps();
     const request = { ...access, from: before.revision, revision: options.revision };
     revisions.set(plan, differs(plan) ? await askLeader(shard, "putBackups", request) : before.revision);
     say(`${shard.file.cluster} has stored the settings, with backups in ${repositoryName(access.settings)}`);
   }
-  for (const [plan, revision] of revisions) {
+  for (const [plan, revision] of [...revisions].reverse()) {
     betweenSteps();
     const stale = await awaitSidecars(plan, revision);
     if (stale.length > 0) {

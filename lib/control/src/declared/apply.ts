@@ -11,7 +11,7 @@ import { audited } from "../status/events.ts";
 import { readDeclaredFile } from "./file.ts";
 import { isRemovable, presentItems, wantedItems } from "./items.ts";
 import { observeCluster } from "./observe.ts";
-import { type Change, type Difference, differencesOf, lineOf, planChanges } from "./plan.ts";
+import { type Change, type Difference, differencesOf, lineOf, planChanges, withoutRestarts } from "./plan.ts";
 import { type ApplyOptions, pathOf, type Scene, type Step, stepsFor } from "./steps.ts";
 
 export type Applied = {
@@ -80,15 +80,8 @@ export async function applyFile(
       restarting.add(change);
     }
   }
-  // A change of the extensions would also finish the rollout of the settings, with its restart.
-  const holdsExtensions = [...restarting].some(({ kind }) => kind === "setting");
-  const waits = (each: Change): boolean =>
-    restarting.has(each) || (holdsExtensions && each.kind === "extension");
-  const waiting = options.restart === false ? planned.filter(waits) : [];
-  // A new value of a setting is stored at once. Anything else that needs a restart waits as a whole.
-  const due = planned.filter(
-    (each) => !waiting.includes(each) || (each.kind === "setting" && each.from !== each.to),
-  );
+  const { due, waiting } =
+    options.restart === false ? withoutRestarts(planned, restarting) : { due: planned, waiting: [] };
   const shown = (all: readonly Change[], restarts: boolean) =>
     all.flatMap((each) => differencesOf(each, restarts && restarting.has(each)));
   const lines = new Set(shown(planned, false).map(lineOf));

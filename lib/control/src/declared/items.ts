@@ -22,10 +22,27 @@ import {
   readSecondChange,
 } from "../backups/backup-change.ts";
 import type { DeclaredFile, FileInput } from "./file.ts";
+import { checkMemberships } from "./memberships.ts";
 import type { ClusterState } from "./observe.ts";
-import { extensionItems, type Item, type Kind, listedItems, policyText, settingItems } from "./plan.ts";
-import { type Attributes, defaultAttributes } from "./roles.ts";
-import { backupSettings, mistakeIn, type Path, recordedLogins, restSettings } from "./schema.ts";
+import {
+  type Change,
+  extensionItems,
+  type Item,
+  type Kind,
+  listedItems,
+  policyText,
+  settingItems,
+} from "./plan.ts";
+import {
+  type Attributes,
+  backupSettings,
+  defaultAttributes,
+  mistakeIn,
+  type Path,
+  type Role,
+  recordedLogins,
+  restSettings,
+} from "./schema.ts";
 
 /** Values are compared as JSON, which has no undefined fields. */
 function item(kind: Kind, name: string, value: unknown, more: Pick<Item, "secret" | "summary"> = {}): Item[] {
@@ -80,6 +97,20 @@ const roleItem = (name: string, role: Partial<Attributes>): Item[] =>
     { ...defaultAttributes, ...unusualAttributes(role) },
     { summary: { login: true, ...unusualAttributes(role) } },
   );
+
+/** The others may be stale, because a revocation earlier in the same run takes LOGIN away. */
+export const changedAttributes = ({ name, from, to }: Change): Role => ({
+  name,
+  ...Object.fromEntries(
+    Object.entries(to as Attributes).filter(([key, value]) => !isDeepStrictEqual(value, Object(from)[key])),
+  ),
+});
+
+/** A role that was locked out isn't let in again unless the file says so. */
+export function staysLocked({ declared }: DeclaredFile, state: ClusterState, name: string): boolean {
+  const loginIn = (roles: readonly Role[]) => roles.find((each) => each.name === name)?.login;
+  return (loginIn(declared.roles) ?? loginIn(state.roles)) === false;
+}
 
 function loginsItems({ settings, bindPassword, lines }: OpenLogins): Item[] {
   const filled = loginsConfigSchema.safeParse(settings).data ?? settings;
@@ -138,6 +169,17 @@ function restItem({ settings, roles }: RestValue, jwtSecret: string | undefined)
   );
 }
 
+/** A default may admit more requests than the present value, so only `prune` goes back to it. */
+export const restSettingsOf = (
+  { declared }: DeclaredFile,
+  state: ClusterState,
+  prune: boolean,
+): RestValue["settings"] => ({
+  database: state.app.database,
+  ...(!prune && state.gateways?.rest.settings),
+  ...declared.rest?.settings,
+});
+
 function presentRest({ gateways, roles: all }: ClusterState): Item[] {
   const { settings, secrets } = gateways?.rest ?? {};
   const user = restSettings.shape.user.parse(settings?.["user"]);
@@ -166,10 +208,11 @@ export function presentItems(state: ClusterState): Item[][] {
     ...gatewayItems(state.section.gateway, state.section.names, state.section.certificate),
     ...presentRest(state),
     ...item("tracing", "", state.gateways?.tracing),
-    ...(state.backups.present === null ? [] : backupItem(state, noChange)),
   ];
+  const backups = state.backups.present === null ? [] : backupItem(state, noChange);
   return state.shards.map((shard) => [
     ...ofCluster,
+    ...backups.map((each) => ({ ...each, isUnfinished: shard.hasUnfinishedBackups })),
     ...item("policy", "", policyText(shard.ruleset)),
     ...settingItems(shard.settings, shard.previousSettings),
     ...extensionItems(shard.settings, shard.major, shard.previousSettings),
@@ -186,7 +229,44 @@ function at<T>({ refusal }: DeclaredFile, path: Path, work: () => T): T {
   }
 }
 
-/** A repository that stays where it is keeps its keys and its endpoint, unless the file names a secret for it. */
+/** A repository that stays where it is keeps the keys and options that the file doesn't name. */
+function repositoryChange(
+  choice: "first" | "second",
+  place: string,
+  variables: NodeJS.ProcessEnv | undefined,
+  before: BackupSection | undefined,
+): BackupChange {
+  const read = choice === "first" ? readChange : readSecondChange;
+  const repositoryIn = ({ settings }: BackupChange) => Object(sectionOf(settings, choice)?.["repository"]);
+  if (before === undefined) {
+    return read(place, { ...variables });
+  }
+  const old = Object(before["repository"]);
+  const changeTo = (repository: object, secrets: BackupChange["secrets"]): BackupChange => {
+    // The change goes to all shards, and each of a local cluster has its own directory.
+    const first = isDeepStrictEqual(repository, old) ? {} : { repository };
+    return { settings: choice === "first" ? first : { second: { repository } }, secrets };
+  };
+  const [bare = ""] = place.split("?");
+  const isNamed = [bare, bare.replace(/(?<=.)\/$/, "")].includes(repositoryName(before));
+  if (isNamed && (old.type === "posix" || (variables === undefined && place === urlOf(before)))) {
+    return changeTo(old, {});
+  }
+  const region = { AWS_DEFAULT_REGION: old.region };
+  const plain = repositoryIn(read(bare, region));
+  if (!isNamed && repositoryName({ repository: plain }) !== repositoryName(before)) {
+    return read(place, { ...variables });
+  }
+  const given = read(place, { ...region, ...variables });
+  const asked = repositoryIn(given);
+  // An endpoint that the file names comes with a port. Otherwise it follows from the region, but only at AWS.
+  const keepsEndpoint = asked.port === undefined && !String(old.endpoint).includes(".amazonaws.com");
+  const named = Object.entries(asked).filter(
+    ([name, value]) => value !== plain[name] && !(name === "endpoint" && keepsEndpoint),
+  );
+  return changeTo({ ...old, ...Object.fromEntries(named) }, given.secrets);
+}
+
 export function backupChangeOf(
   file: DeclaredFile,
   present: BackupAccess | null,
@@ -194,22 +274,11 @@ export function backupChangeOf(
 ): BackupChange {
   const { url, second, settings } = file.declared.backup ?? {};
   const repositoryAt = (choice: "first" | "second", place: string | undefined): BackupChange => {
-    const variables = file.secrets.buckets[choice];
-    const before = sectionOf(present?.settings ?? {}, choice);
-    const [bare, query] = place?.split("?") ?? [];
-    if (before && variables === undefined && repositoryName(before) === bare?.replace(/(?<=.)\/$/, "")) {
-      const given = new URLSearchParams(query);
-      const { region, "kms-key": kmsKeyId } = Object.fromEntries(given);
-      const repository = { ...Object(before["repository"]), ...(kmsKeyId && { kmsKeyId }) };
-      if ((region ?? repository.region) === repository.region) {
-        // The change goes to all shards, and each of a local cluster has its own directory.
-        const first = isDeepStrictEqual(repository, before["repository"]) ? {} : { repository };
-        return { settings: choice === "first" ? first : { second: { repository } }, secrets: {} };
-      }
-    }
-    const read = choice === "first" ? readChange : readSecondChange;
+    const before = present === null ? undefined : sectionOf(present.settings, choice);
     const path = choice === "first" ? ["backup", "url"] : ["backup", "second", "url"];
-    return place === undefined ? noChange : at(file, path, () => read(place, { ...variables }));
+    return place === undefined
+      ? noChange
+      : at(file, path, () => repositoryChange(choice, place, file.secrets.buckets[choice], before));
   };
   const [first, other] = [repositoryAt("first", url), repositoryAt("second", second?.url)];
   const retention = second?.retention && { retention: second.retention };
@@ -220,7 +289,7 @@ export function backupChangeOf(
       ...first.settings,
       ...(second
         ? { second: { ...Object(other.settings["second"]), ...retention } }
-        : prune && hasSecond && { second: null }),
+        : prune && hasSecond && file.declared.backup && { second: null }),
     },
     secrets: { ...first.secrets, ...other.secrets },
   };
@@ -234,21 +303,22 @@ function accountItems(file: DeclaredFile, state: ClusterState, prune: boolean): 
       throw refusal({ path, message: `there is no role ${name}. Add it to roles` });
     }
   };
-  const roles = declared.roles.flatMap((role, index) => {
+  const wanted = declared.roles.map((role) => ({
+    ...(!prune && state.roles.find(({ name }) => name === role.name)),
+    ...role,
+    login: !staysLocked(file, state, role.name),
+  }));
+  checkMemberships(file, state, wanted);
+  const passwords = declared.roles.flatMap((role, index) => {
     for (const [place, group] of (role.memberOf ?? []).entries()) {
       needRole(group, ["roles", index, "memberOf", place]);
     }
     const found = state.roles.find(({ name }) => name === role.name);
     const password = secrets.passwords.get(role.name);
     const { salt, iterations } = readVerifier(found?.verifier ?? "") ?? {};
-    // A role that was locked out isn't let in again unless the file says so.
-    const kept = prune ? { login: found?.login } : found;
-    return [
-      ...roleItem(role.name, { ...kept, ...role }),
-      ...(password
-        ? item("password", role.name, "a secret", { secret: scramVerifier(password, salt, iterations) })
-        : []),
-    ];
+    return password
+      ? item("password", role.name, "a secret", { secret: scramVerifier(password, salt, iterations) })
+      : [];
   });
   const plain = (locale: string): string => locale.toLowerCase().replaceAll("-", "");
   const databases = declared.databases.flatMap((database, index) => {
@@ -261,7 +331,7 @@ function accountItems(file: DeclaredFile, state: ClusterState, prune: boolean): 
     }
     return item("database", name, { owner, locale: found?.locale ?? locale });
   });
-  return [...roles, ...databases];
+  return [...wanted.flatMap((role) => roleItem(role.name, role)), ...passwords, ...databases];
 }
 
 /** A password for LDAP that the file doesn't name stays as it is. */
@@ -294,9 +364,7 @@ export function wantedItems(file: DeclaredFile, state: ClusterState, prune: bool
     ...accountItems(file, state, prune),
     ...loginsItems(logins),
     ...gatewayItems(declared.gateways?.settings, declared.tls?.names, chainOf(file, state)),
-    ...(rest
-      ? restItem({ ...rest, settings: { database: state.app.database, ...rest.settings } }, jwtSecret)
-      : []),
+    ...(rest ? restItem({ ...rest, settings: restSettingsOf(file, state, prune) }, jwtSecret) : []),
     ...item("tracing", "", tracing),
     ...item("policy", "", policy && at(file, ["policy"], () => policyText(rulesetFor(policy, cohort, 1)))),
     ...(change ? at(file, ["backup"], () => backupItem(state, change)) : []),

@@ -6,6 +6,7 @@ import type { OpenLogins } from "@quorate/config/logins-config.ts";
 import { parseRuleset, type Ruleset } from "@quorate/consensus";
 import { manage } from "@quorate/proto/management.ts";
 import { optedInRoles } from "../access/login-roles.ts";
+import { hasUnfinishedBackups } from "../backups/set-backups.ts";
 import { type Deployment, processesOf } from "../deployment/deployment.ts";
 import { askLeader, grpcAddress, leaderNode, takeSightings } from "../deployment/observe.ts";
 import { everyShard } from "../deployment/shard-set.ts";
@@ -17,6 +18,7 @@ import { type FoundDatabase, type FoundRole, readDatabases, readRoles } from "./
 
 export type ShardState = Pick<ClusterRecord, "settings" | "previousSettings"> & {
   readonly major: number;
+  readonly hasUnfinishedBackups: boolean;
   readonly ruleset: Ruleset;
   readonly loginRoles: readonly { readonly name: string; readonly method: LoginMethod }[];
 };
@@ -25,7 +27,7 @@ export type ClusterState = {
   readonly app: { readonly user: string; readonly database: string };
   /** Home comes first. */
   readonly shards: readonly [ShardState, ...ShardState[]];
-  /** These three are home's, because a change reaches home last. */
+  /** These four are home's, because a change reaches home last. */
   readonly roles: readonly FoundRole[];
   readonly databases: readonly FoundDatabase[];
   readonly logins: OpenLogins;
@@ -41,11 +43,12 @@ export type ClusterState = {
 
 async function observeShard(shard: Deployment): Promise<ShardState> {
   const leader = await leaderNode(shard);
-  const [record, { versions }, sightings, loginRoles] = await Promise.all([
+  const [record, { versions }, sightings, loginRoles, isUnfinished] = await Promise.all([
     manage(grpcAddress(leader), "record", {}),
     manage(grpcAddress(leader), "describe", {}),
     takeSightings(shard),
     optedInRoles(shard),
+    hasUnfinishedBackups(shard),
   ]);
   const parsed = parseRuleset(sightings.find(({ id }) => id === leader.id)?.status?.ruleset?.text ?? "");
   if (!parsed.ok || versions.postgres === null) {
@@ -53,7 +56,14 @@ async function observeShard(shard: Deployment): Promise<ShardState> {
   }
   const { settings, previousSettings } = record;
   const major = Number.parseInt(versions.postgres, 10);
-  return { settings, previousSettings, major, ruleset: parsed.ruleset, loginRoles };
+  return {
+    settings,
+    previousSettings,
+    major,
+    ruleset: parsed.ruleset,
+    loginRoles,
+    hasUnfinishedBackups: isUnfinished,
+  };
 }
 
 export async function observeCluster(home: Deployment): Promise<ClusterState> {

@@ -93,6 +93,21 @@ export function planChanges(
   return changes.sort((a, b) => rankOf(a) - rankOf(b));
 }
 
+/** Divides the changes into those that can be made while no node may restart, and those that wait for a restart. */
+export function withoutRestarts(
+  planned: readonly Change[],
+  restarting: ReadonlySet<Change>,
+): { due: Change[]; waiting: Change[] } {
+  const staysOpen = [...restarting].some(({ kind }) => kind === "setting");
+  // A change of the extensions would also finish the rollout of the settings, with its restart.
+  const waiting = planned.filter((each) => restarting.has(each) || (staysOpen && each.kind === "extension"));
+  // A new value of a setting is stored at once, and only once. Anything else that needs a restart waits as a whole.
+  const due = planned.filter((each) =>
+    each.kind === "setting" ? each.from !== each.to || !staysOpen : !waiting.includes(each),
+  );
+  return { due, waiting };
+}
+
 /** Returns the text that `--policy` would take for this ruleset. */
 export function policyText({ name, options = {} }: Pick<Ruleset, "name" | "options">): string {
   const entries = Object.entries(options).sort(([a], [b]) => (a < b ? -1 : 1));

@@ -4,7 +4,7 @@ import { onLeader, quoted } from "../access/accounts.ts";
 import type { Shard } from "../deployment/deployment.ts";
 import { everyShard } from "../deployment/shard-set.ts";
 import { waitsForShards } from "../shards/accounts.ts";
-import type { Role } from "./schema.ts";
+import type { Attributes, Role } from "./schema.ts";
 
 const flags = [
   "login",
@@ -15,13 +15,6 @@ const flags = [
   "bypassrls",
   "inherit",
 ] as const;
-
-export type Attributes = Required<Omit<Role, "name">>;
-
-export const defaultAttributes: Attributes = {
-  ...{ login: true, superuser: false, createdb: false, createrole: false, replication: false },
-  ...{ bypassrls: false, inherit: true, connectionLimit: -1, memberOf: [] },
-};
 
 /** The groups of company logins belong to `logins`. The creator of a role only administers it, and is no member. */
 const membershipsOf = (oid: string): string => `from pg_auth_members m join pg_roles g on g.oid = m.roleid

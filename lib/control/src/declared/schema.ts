@@ -37,6 +37,13 @@ export const role = z.object({
 });
 export type Role = z.infer<typeof role>;
 
+export type Attributes = Required<Omit<Role, "name">>;
+
+export const defaultAttributes: Attributes = {
+  ...{ login: true, superuser: false, createdb: false, createrole: false, replication: false },
+  ...{ bypassrls: false, inherit: true, connectionLimit: -1, memberOf: [] },
+};
+
 export const database = z.object({
   name,
   owner: name.optional(),

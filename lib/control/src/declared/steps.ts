@@ -23,10 +23,10 @@ import { placeOf, type Settings } from "../settings/gateway-settings.ts";
 import { prepareRest, switchOff } from "../settings/rest.ts";
 import { change as changeTracing } from "../settings/tracing.ts";
 import type { DeclaredFile } from "./file.ts";
-import { backupChangeOf, loginsOf, type RestValue } from "./items.ts";
+import { backupChangeOf, changedAttributes, loginsOf, type RestValue, restSettingsOf, staysLocked } from "./items.ts";
 import type { ClusterState } from "./observe.ts";
 import { type Change, type Difference, extensionCall, type Kind, loginCall, settingsCall } from "./plan.ts";
-import { type Attributes, type FoundDatabase, putOwner, putRoles } from "./roles.ts";
+import { type FoundDatabase, putOwner, putRoles } from "./roles.ts";
 import type { Path } from "./schema.ts";
 
 export type ApplyOptions = {
@@ -80,23 +80,10 @@ export function pathOf({ declared }: DeclaredFile, { kind, name }: Change): Path
   return paths[kind] ?? [kind];
 }
 
-function roles({ home, state }: Scene, changes: readonly Change[]): Step {
-  const wanted = changes.map(({ name, to }) => ({ name, ...(to as Attributes) }));
-  const groups = new Map([...state.roles, ...wanted].map(({ name, memberOf }) => [name, memberOf]));
+function roles({ home }: Scene, changes: readonly Change[]): Step {
+  const wanted = changes.map(changedAttributes);
   return {
     changes,
-    async check() {
-      for (const { name, memberOf } of wanted) {
-        const reached = new Set(memberOf);
-        for (const group of reached) {
-          groups.get(group)?.forEach((each) => void reached.add(each));
-        }
-        if (reached.has(name)) {
-          throw bad(`${name} would be a member of itself`);
-        }
-      }
-      return undefined;
-    },
     run: () =>
       putRoles(home, wanted).then(() => say(`set up the roles ${wanted.map(({ name }) => name).join(", ")}`)),
   };
@@ -172,13 +159,13 @@ function gateways({ home, file, state }: Scene, changes: readonly Change[]): Ste
   };
 }
 
-function rest({ home, target, file, state }: Scene, { to }: Change): Omit<Step, "changes"> {
+function rest({ home, target, file, state, options }: Scene, { to }: Change): Omit<Step, "changes"> {
   if (to === undefined) {
     return { run: () => switchOff(target) };
   }
   const { settings, roles } = to as RestValue;
   const given = { role: roles, jwtSecret: file.secrets.jwtSecret };
-  const own = { database: settings["database"], ...file.declared.rest?.settings };
+  const own = restSettingsOf(file, state, options.prune === true);
   const prepare = async (isMadeFirst: boolean) =>
     prepareRest(home, await placeOf(home), own, given, isMadeFirst);
   const isServed = ({ name }: { name: string }): boolean => name === settings["database"];
@@ -201,10 +188,14 @@ function single(scene: Scene, change: Change): Omit<Step, "changes"> {
   switch (change.kind) {
     case "password":
       return {
-        run: () =>
-          setPassword(home, "alter", name, file.secrets.passwords.get(name)).then(() =>
-            say(`the role ${name} has a new password. ${oldSessionsFail}`),
-          ),
+        async run() {
+          // A password gives LOGIN back to a revoked role, unless NOLOGIN has been set since (opting_out.c).
+          if (staysLocked(file, state, name)) {
+            await putRoles(home, [{ name, login: false }]);
+          }
+          await setPassword(home, "alter", name, file.secrets.passwords.get(name));
+          say(`the role ${name} has a new password. ${oldSessionsFail}`);
+        },
       };
     case "database": {
       const { owner, locale } = to as FoundDatabase;
@@ -219,17 +210,7 @@ function single(scene: Scene, change: Change): Omit<Step, "changes"> {
     case "rest":
       return rest(scene, change);
     case "login":
-      return {
-        async check() {
-          const role = file.declared.roles.find((each) => each.name === name);
-          const found = { ...state.roles.find((each) => each.name === name), ...role };
-          if (to !== undefined && (found.superuser || found.replication)) {
-            throw bad(`${name} has superuser or replication, so it must keep a password`);
-          }
-          return undefined;
-        },
-        run: () => perform(scene, loginCall(change)),
-      };
+      return { run: () => perform(scene, loginCall(change)) };
     case "tracing":
       return { run: () => changeTracing(home, (to as Settings | undefined) ?? null) };
     case "policy": {
@@ -247,9 +228,10 @@ function single(scene: Scene, change: Change): Omit<Step, "changes"> {
     }
     case "backup": {
       const wanted = backupChangeOf(file, state.backups.present, options.prune === true);
+      const mayRestart = from === undefined || state.shards.some((each) => each.hasUnfinishedBackups);
       const set = (dryRun: boolean) => changeBackups(home, target, wanted, { ...consentOf(scene), dryRun });
       return {
-        check: () => set(true).then(() => (from === undefined ? [change] : [])),
+        check: () => set(true).then(() => (mayRestart ? [change] : [])),
         run: () => set(false),
       };
     }

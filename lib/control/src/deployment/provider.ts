@@ -80,8 +80,8 @@ export interface ClusterFiles {
   readonly holdsSettings: boolean;
   /** Removes settings from the nodes' own files, and returns whether any of them was there. */
   unsetSettings(names: readonly string[]): boolean;
-  /** Creates a new directory that a `backup` section names, because the nodes may lack the right to do so. */
-  makeRepository(section: Readonly<Record<string, unknown>>): void;
+  /** Creates a new directory that a `backup` section names, because the nodes may lack the right. Returns what it has made. */
+  makeRepository(section: Readonly<Record<string, unknown>>): string[];
   storeSecret(name: Rotatable, state: SecretState): Promise<void>;
   /** Present if the files have a certificate for the command line from an authority that the nodes keep. */
   storeCredential?(roots: string, credential: string): Promise<void>;

@@ -1,5 +1,6 @@
 /** Operations on backups: of one shard, or of all with a common restore point. */
 
+import { rmdir } from "node:fs/promises";
 import { type RepositoryChoice, repositoryChoices } from "@quorate/config/backup-config.ts";
 import { z } from "zod";
 import type { BackupChange } from "../backups/backup-change.ts";
@@ -62,7 +63,7 @@ export async function changeBackups(
   change: BackupChange,
   { acceptLoss, ...input }: { readonly acceptLoss?: boolean; readonly dryRun?: boolean },
 ) {
-  filesOf(cluster).makeRepository(change.settings);
+  const made = filesOf(cluster).makeRepository(change.settings);
   // The change has secrets, so it is no job itself. The nodes do all but this part by themselves.
   const restart: Restart = async ({ file }, ids) => {
     const ofShard = { ...target, ...(file.shards !== undefined && { shard: file.cluster }) };
@@ -78,7 +79,10 @@ export async function changeBackups(
   const { confirmOnShards } = await import("../leader/consent.ts");
   const { setAndAdvise } = await import("../backups/set-backups.ts");
   const beforeRestarts = (shards: readonly Shard[]) => confirmOnShards(shards, { acceptLoss });
-  return setAndAdvise(cluster, change, { ...input, restart, beforeRestarts });
+  // The nodes try the directory in a dry run, too. It stays if somebody has put a file into it since.
+  return setAndAdvise(cluster, change, { ...input, restart, beforeRestarts }).finally(() =>
+    Promise.allSettled(input.dryRun === true ? made.map((each) => rmdir(each)) : []),
+  );
 }
 
 export const rows = {

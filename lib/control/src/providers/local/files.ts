@@ -264,13 +264,13 @@ function makeRepository(directory: string): void {
 }
 
 /** For a section that names a new directory of this machine. Its parent may be a mount, so that is never made. */
-export function makeRepositoryAt(section: Readonly<Record<string, unknown>>): void {
+export function makeRepositoryAt(section: Readonly<Record<string, unknown>>): string[] {
   const { repository, second } = section as Partial<BackupConfigInput>;
-  for (const each of [repository, second?.repository]) {
-    if (each?.type === "posix" && !existsSync(each.path) && existsSync(path.dirname(each.path))) {
-      makeRepository(each.path);
-    }
-  }
+  const missing = [repository, second?.repository].flatMap((each) =>
+    each?.type === "posix" && !existsSync(each.path) && existsSync(path.dirname(each.path)) ? each.path : [],
+  );
+  missing.forEach(makeRepository);
+  return missing;
 }
 
 /** The user that Postgres and gateways run as if root starts them. */

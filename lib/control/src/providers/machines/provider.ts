@@ -21,7 +21,7 @@ const noFiles: ClusterFiles = {
   holdsPolicy: false,
   holdsSettings: false,
   unsetSettings: () => false,
-  makeRepository: () => undefined,
+  makeRepository: () => [],
   storeSecret: async () => undefined,
 };
 
