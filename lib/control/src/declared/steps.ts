@@ -23,7 +23,14 @@ import { placeOf, type Settings } from "../settings/gateway-settings.ts";
 import { prepareRest, switchOff } from "../settings/rest.ts";
 import { change as changeTracing } from "../settings/tracing.ts";
 import type { DeclaredFile } from "./file.ts";
-import { backupChangeOf, changedAttributes, loginsOf, type RestValue, restSettingsOf, staysLocked } from "./items.ts";
+import {
+  backupChangeOf,
+  changedAttributes,
+  loginsOf,
+  type RestValue,
+  restSettingsOf,
+  staysLocked,
+} from "./items.ts";
 import type { ClusterState } from "./observe.ts";
 import { type Change, type Difference, extensionCall, type Kind, loginCall, settingsCall } from "./plan.ts";
 import { type FoundDatabase, putOwner, putRoles } from "./roles.ts";
