@@ -224,7 +224,7 @@ await t.test("the check finds what would fail or admit more after the takeover",
   t.match(blocking, [
     /can't load .*preloaded\.so/,
     /can't load .*member\.so/,
-    /quotes.*: [^,]*access\.conf:2\.$/,
+    /quotes.*: [^,]*access\.conf:2 \(host all shop,all 127\.0\.0\.2\/32 md5\)\.$/,
   ]);
   t.equal(blocking.length, 3, output);
 });

@@ -23,7 +23,7 @@ export const rows = {
   "apply --role": row({
     scope: "serving",
     input: { role },
-    requires: [],
+    requires: [standalone()],
     async run(cluster, { role }) {
       await (await import("../declared/roles.ts")).putRoles(cluster, [role]);
       const { setRole } = await import("../access/accounts.ts");
